@@ -186,6 +186,7 @@ fn questions() -> [(&'static str, Vec<u8>); 6] {
     let leader = Some(peer::LeaderId { term: 3, node: 7 });
     let last = Some(peer::LogId { leader, index: 9 });
     let join = peer::JoinRequest {
+        public_key: Default::default(),
         protocol: 2,
         peer_urls: vec!["http://n4:2380".to_string()],
         incarnation: "abc".to_string(),
@@ -212,11 +213,13 @@ fn answers() -> Vec<(&'static str, Vec<u8>)> {
     let (last, ballot) = (Some(place), Some(higher));
     let append = |outcome| peer::AppendResponse { outcome: Some(outcome) }.encode_to_vec();
     let founder = peer::Founder {
+        public_key: Default::default(),
         member: 7,
         incarnation: "abc".to_string(),
         peer_urls: vec!["http://n4:2380".to_string()],
     };
     let member = peer::ClusterMember {
+        public_key: Default::default(),
         member: 7,
         incarnation: "abc".to_string(),
         peer_urls: vec!["http://n4:2380".to_string()],

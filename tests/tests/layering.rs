@@ -9,14 +9,15 @@ mod folders;
 mod imports;
 
 /// Our crates, each with those of ours that it may depend on (docs/ARCHITECTURE.md).
-const MAY_USE: [(&str, &[&str]); 7] = [
+const MAY_USE: [(&str, &[&str]); 8] = [
     ("proto", &[]),
     ("store", &[]),
     ("log", &[]),
     ("raft", &["log", "proto", "store"]),
     ("etcd", &["proto", "raft", "store"]),
     ("wan", &[]),
-    ("dqlited", &["etcd", "raft", "wan"]),
+    ("credentials", &[]),
+    ("dqlited", &["credentials", "etcd", "raft", "store", "wan"]),
 ];
 
 /// Replace libraries of the registry. They have no dependencies.

@@ -1,21 +1,36 @@
-//! The command line: subcommands, their flags, and the messages about invalid ones.
+//! Parses the command line, and words the messages about an invalid one.
+
+mod commands;
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{ArgMatches, Command};
 use dqlited_wan::Topology;
-use dqlited_wan::topology::PRESETS;
 
+pub use self::commands::command;
+use crate::admin::request::{NewToken, Request};
 use crate::failure::Failure;
-use crate::flags::{self, Effect, Flag, Kind};
+use crate::flags;
+use crate::join::JoinOptions;
+use crate::manage::Target;
 use crate::nearest::nearest;
-use crate::status::{Output, StatusOptions};
-use crate::version;
+use crate::output::Output;
+use crate::start::StartOptions;
+use crate::status::StatusOptions;
 
 /// What the command line asks for.
 #[derive(Debug)]
 pub enum Call {
-    /// Run a member with these flags, in the order of the command line.
-    Start(Vec<(&'static str, String)>),
+    /// Run a member.
+    Start(StartOptions),
+    /// Join a cluster.
+    Join(JoinOptions),
+    /// Send a request to the member on this machine.
+    Manage(Target, Request),
+    /// Write the certificate files of a client.
+    ClientCertificate { target: Target, name: String, folder: PathBuf },
     /// Show the status of running members.
     Status(StatusOptions),
     /// Run a cluster with these distances on this machine.
@@ -35,120 +50,17 @@ pub fn parse(arguments: Vec<String>) -> Result<Call, Failure> {
         Err(error) => return help_or_failure(&error, &arguments),
     };
     match matches.subcommand() {
-        Some(("start", matches)) => Ok(Call::Start(given_flags(matches))),
+        Some(("start", matches)) => Ok(Call::Start(start_options(matches))),
+        Some(("join", matches)) => join_options(matches).map(Call::Join),
         Some(("status", matches)) => Ok(Call::Status(status_options(matches))),
         Some(("dev", matches)) => {
             let name = matches.get_one::<String>("topology").expect("has a default");
             Ok(Call::Dev(Topology::find(name).expect("clap has checked the name")))
         }
         Some(("version", _)) => Ok(Call::Version),
-        _ => Ok(Call::Print(command().render_help().to_string())),
+        Some((name, matches)) => Ok(managing_call(matches.subcommand().unwrap_or((name, matches)))),
+        None => Ok(Call::Print(command().render_help().to_string())),
     }
-}
-
-/// The definition of the command line. The documents are made from it too.
-pub fn command() -> Command {
-    Command::new("dqlited")
-        .about("A distributed key-value store with the etcd v3 API, replicated by Raft and stored in SQLite")
-        .version(version::OWN)
-        .disable_help_subcommand(true)
-        .args_override_self(true)
-        .subcommand_required(false)
-        .subcommand(start_command())
-        .subcommand(status_command())
-        .subcommand(dev_command())
-        .subcommand(Command::new("version").about("Print the versions of dqlited and of the etcd API"))
-}
-
-fn start_command() -> Command {
-    let mut command = Command::new("start")
-        .about("Run a cluster member")
-        .long_about(
-            "Run a cluster member. Without flags, it forms a cluster of its own, serves clients on \
-             http://localhost:2379 and stores its data in ./dqlited.data.\n\n\
-             Flags have etcd's names and meanings. Each can also be set by an environment variable \
-             (DQLITED_DATA_DIR for --data-dir) or by a key in the file given by --config-file. Flags take \
-             precedence over environment variables, and environment variables over the file.",
-        )
-        .after_help(
-            "Other etcd flags are accepted, so that existing command lines and manifests work. Most have no \
-             effect, and a log message at startup says why; a few are rejected. docs/config.md lists them.\n\n\
-             `etcdctl defrag` and `etcdctl snapshot save` do not block reads and writes (docs/operations.md).",
-        )
-        .args_override_self(true);
-    for group in flags::GROUPS {
-        for flag in group.flags {
-            command = command.arg(as_arg(flag).help_heading(group.title));
-        }
-    }
-    command
-}
-
-fn as_arg(flag: &'static Flag) -> Arg {
-    let default =
-        if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
-    let arg = Arg::new(flag.name)
-        .long(flag.name)
-        .value_name(flag.value_name())
-        .help(flag.help_with_values() + &default)
-        .hide(flag.effect != Effect::Supported)
-        .action(ArgAction::Set)
-        .allow_negative_numbers(true);
-    match flag.kind {
-        Kind::Bool => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-        _ => arg.num_args(1),
-    }
-}
-
-fn status_command() -> Command {
-    let text = |name: &'static str, value: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(value).help(help).action(ArgAction::Set)
-    };
-    Command::new("status")
-        .about("Show the status of running members")
-        .arg(
-            text("output", "FORMAT", "Output format")
-                .short('o')
-                .value_parser(["table", "json"])
-                .default_value("table"),
-        )
-        .arg(
-            text(
-                "endpoints",
-                "URLS",
-                "Comma-separated list of members, each as HOST:PORT or as a URL from its \
-                 --listen-client-urls. If it has --listen-client-http-urls, use one of those",
-            )
-            .default_value("http://127.0.0.1:2379"),
-        )
-        .arg(text(
-            "cacert",
-            "FILE",
-            "Path to the trusted CA certificate file (PEM) for the members' certificates; enables TLS",
-        ))
-        .arg(text("cert", "FILE", "Path to the TLS certificate file (PEM) that identifies this client"))
-        .arg(text("key", "FILE", "Path to the TLS key file (PEM) of --cert"))
-        .arg(text("timeout", "DURATION", "Time to wait for the answer of each member").default_value("5s"))
-        .args_override_self(true)
-}
-
-fn dev_command() -> Command {
-    Command::new("dev")
-        .about("Run a whole cluster on this machine, with the distances of a real one")
-        .long_about(
-            "Run a whole cluster on this machine, with the distances of a real one. At its prompt, links are cut and \
-             members are stopped. Its data is removed at the end.",
-        )
-        .arg(
-            Arg::new("topology")
-                .long("topology")
-                .value_name("NAME")
-                .help("The members and the round trips between them")
-                .value_parser(clap::builder::PossibleValuesParser::new(PRESETS.iter().map(|preset| preset.name)))
-                .default_value("four-machines")
-                .action(ArgAction::Set),
-        )
-        .args_override_self(true)
 }
 
 /// The given settings, in the order of the command line.
@@ -164,15 +76,70 @@ fn given_flags(matches: &ArgMatches) -> Vec<(&'static str, String)> {
     found.into_iter().map(|(_, name, text)| (name, text)).collect()
 }
 
+/// The value of an argument that is required or has a default.
+fn value<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, name: &str) -> T {
+    matches.get_one::<T>(name).expect("clap has checked that it is there").clone()
+}
+
+fn output(matches: &ArgMatches) -> Output {
+    if value::<String>(matches, "output") == "json" { Output::Json } else { Output::Table }
+}
+
+fn start_options(matches: &ArgMatches) -> StartOptions {
+    StartOptions {
+        flags: given_flags(matches),
+        output: output(matches),
+        timeout: matches.get_one("timeout").copied(),
+        is_new_site: matches.get_flag("new-site"),
+    }
+}
+
+fn join_options(matches: &ArgMatches) -> Result<JoinOptions, Failure> {
+    let token = value::<String>(matches, "TOKEN").parse().map_err(|error| {
+        Failure::usage(format!("{error}"))
+            .hint("copy the whole line that `dqlited add-node` prints on a member")
+    })?;
+    Ok(JoinOptions { token, starts_later: matches.get_flag("no-start"), start: start_options(matches) })
+}
+
+fn target(matches: &ArgMatches) -> Target {
+    let data_dir = matches.get_one::<String>("data-dir").filter(|path| !path.is_empty()).map(Into::into);
+    Target { data_dir, output: output(matches), timeout: value(matches, "timeout") }
+}
+
+/// A command for the member on this machine, by its last word.
+fn managing_call((name, matches): (&str, &ArgMatches)) -> Call {
+    let target = target(matches);
+    let request = match name {
+        "add-node" => Request::AddNode(NewToken {
+            uses: value(matches, "uses"),
+            ttl_seconds: value::<Duration>(matches, "ttl").as_secs_f64().ceil() as u32,
+            site: matches.get_one("site").cloned().unwrap_or_default(),
+            is_new_site: matches.get_flag("new-site"),
+        }),
+        "remove-node" => Request::RemoveNode(value(matches, "NAME")),
+        "stop" => Request::Stop,
+        "list" => Request::ListTokens,
+        "revoke" => Request::RevokeToken(value(matches, "ID")),
+        "renew-ca" => Request::RenewAuthority { distrusts_old: matches.get_flag("distrust-old") },
+        "client" => {
+            let folder = value::<String>(matches, "dir").into();
+            return Call::ClientCertificate { target, name: value(matches, "NAME"), folder };
+        }
+        _ => unreachable!("clap knows no command {name}"),
+    };
+    Call::Manage(target, request)
+}
+
 fn status_options(matches: &ArgMatches) -> StatusOptions {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
     StatusOptions {
-        output: if text("output").as_deref() == Some("json") { Output::Json } else { Output::Table },
-        endpoints: text("endpoints").expect("has a default"),
+        target: target(matches),
+        endpoints: text("endpoints"),
         ca: text("cacert").map(Into::into),
         cert: text("cert").map(Into::into),
         key: text("key").map(Into::into),
-        timeout: text("timeout").expect("has a default"),
+        watches: matches.get_flag("watch"),
     }
 }
 
@@ -202,7 +169,8 @@ fn help_or_failure(error: &clap::Error, arguments: &[String]) -> Result<Call, Fa
     let argument = context(ContextKind::InvalidArg).unwrap_or_default();
     let name = argument.split([' ', '=']).next().unwrap_or_default().to_string();
     let value = context(ContextKind::InvalidValue).unwrap_or_default();
-    let subcommand = arguments.first().filter(|first| !first.starts_with('-')).cloned();
+    let root = command();
+    let (called, subcommand) = called_command(&root, arguments);
     Err(match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             return Ok(Call::Print(error.render().to_string()));
@@ -210,7 +178,11 @@ fn help_or_failure(error: &clap::Error, arguments: &[String]) -> Result<Call, Fa
         ErrorKind::UnknownArgument => {
             let failure = Failure::usage(format!("{name}: unknown flag"));
             let bare = name.trim_start_matches('-');
-            match (&subcommand, flags::find(bare), nearest(bare, flags_of(subcommand.as_deref()))) {
+            match (
+                &subcommand,
+                flags::find(bare),
+                nearest(bare, called.get_arguments().filter_map(|flag| flag.get_long())),
+            ) {
                 (None, Some(_), _) => {
                     failure.hint(format!("did you mean `dqlited start {}`?", arguments.join(" ")))
                 }
@@ -226,7 +198,12 @@ fn help_or_failure(error: &clap::Error, arguments: &[String]) -> Result<Call, Fa
         }
         ErrorKind::InvalidSubcommand => {
             let name = context(ContextKind::InvalidSubcommand).unwrap_or_default();
-            Failure::usage(format!("{name:?}: unknown command, expected start, status, dev or version"))
+            let known: Vec<&str> = called.get_subcommands().map(Command::get_name).collect();
+            Failure::usage(format!("{name:?}: unknown command, expected {}", flags::one_of(&known)))
+        }
+        ErrorKind::ValueValidation => {
+            let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
+            Failure::usage(format!("{name}: {reason}"))
         }
         ErrorKind::InvalidValue if value.is_empty() => {
             Failure::usage(format!("{name}: no value, expected {argument}"))
@@ -242,13 +219,13 @@ fn help_or_failure(error: &clap::Error, arguments: &[String]) -> Result<Call, Fa
     })
 }
 
-fn flags_of(subcommand: Option<&str>) -> Vec<&'static str> {
-    match subcommand {
-        Some("start") | None => flags::all().map(|flag| flag.name).collect(),
-        Some("dev") => vec!["topology"],
-        Some("status") => vec!["output", "endpoints", "cacert", "cert", "key", "timeout"],
-        _ => Vec::new(),
+/// The command that the first arguments name, and these words if there are any.
+fn called_command<'c>(root: &'c Command, arguments: &[String]) -> (&'c Command, Option<String>) {
+    let (mut called, mut words) = (root, 0);
+    while let Some(next) = arguments.get(words).and_then(|word| called.find_subcommand(word)) {
+        (called, words) = (next, words + 1);
     }
+    (called, (words > 0).then(|| arguments[..words].join(" ")))
 }
 
 #[cfg(test)]
@@ -261,7 +238,7 @@ mod tests {
 
     fn started(line: &str) -> Vec<(&'static str, String)> {
         match call(line) {
-            Ok(Call::Start(flags)) => flags,
+            Ok(Call::Start(options)) => options.flags,
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -304,7 +281,16 @@ mod tests {
                 "--name=a --data-dir=b",
                 "error: --name: unknown flag\nhint: did you mean `dqlited start --name=a --data-dir=b`?",
             ),
-            ("strat", "error: \"strat\": unknown command, expected start, status, dev or version"),
+            (
+                "strat",
+                "error: \"strat\": unknown command, expected start, add-node, join, status, stop, remove-node, \
+                 token, cert, dev or version",
+            ),
+            ("token lst", "error: \"lst\": unknown command, expected list or revoke"),
+            (
+                "add-node --ttl 0s",
+                "error: --ttl: \"0s\" is out of range, expected more than 0s and at most 8760h",
+            ),
             ("status -o xml", "error: --output: unknown value \"xml\", expected table or json"),
             ("status --endpoint=x", "error: --endpoint: unknown flag\nhint: did you mean --endpoints?"),
         ];
@@ -321,7 +307,7 @@ mod tests {
             ("--help", "Run a cluster member"),
             ("", "Run a cluster member"),
             ("start --help", "--listen-client-urls"),
-            ("--version", version::OWN),
+            ("--version", crate::version::OWN),
         ] {
             match call(line) {
                 Ok(Call::Print(text)) => assert!(text.contains(part), "{line}: {text}"),

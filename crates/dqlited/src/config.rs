@@ -10,10 +10,12 @@ use crate::failure::Failure;
 use crate::settings::{Notices, Settings};
 use crate::urls::{self, Address, Url};
 
+pub mod address;
 mod cluster;
 #[cfg(test)]
 mod tests;
 
+use address::HostPort;
 pub use cluster::Cluster;
 
 /// A file that a setting names.
@@ -56,6 +58,8 @@ pub struct Config {
     pub name: String,
     /// `--data-dir`.
     pub data_dir: PathBuf,
+    /// `--address`. With it, the cluster has its own CA.
+    pub address: Option<HostPort>,
     /// `--listen-client-urls`.
     pub listen_client: Vec<Url>,
     /// `--listen-client-http-urls`.
@@ -107,7 +111,7 @@ pub struct Config {
     /// Log lines about the settings.
     pub notices: Notices,
     /// The settings as given, for messages.
-    settings: Settings,
+    pub settings: Settings,
 }
 
 /// Like in etcd, `--watch-progress-notify-interval=0` means this default.
@@ -124,6 +128,7 @@ const ELECTION_MS_MAX: u64 = 50_000;
 impl Config {
     /// Parses and checks all settings.
     pub fn from_settings(mut settings: Settings) -> Result<Config, Failure> {
+        let address = address::derive(&mut settings)?;
         let mut notices = std::mem::take(&mut settings.notices);
         let given = settings;
         let settings = &given;
@@ -160,6 +165,7 @@ impl Config {
             advertise_client: strings(&advertise_client),
             advertise_peer: strings(&advertise_peer),
             cluster,
+            address,
             cluster_token: settings.text("initial-cluster-token").to_string(),
             is_cluster_token_given: settings.is_given("initial-cluster-token"),
             tls,
@@ -408,7 +414,8 @@ fn tls_files(
         return Err(settings.error("client-cert-auth", "requires --trusted-ca-file"));
     }
     let has_files = cert.is_some();
-    for url in clients.into_iter().flatten().filter(|url| !url.is_secure) {
+    let is_meant = |url: &Url| url.is_local() && settings.is_given("address");
+    for url in clients.into_iter().flatten().filter(|url| !url.is_secure && !is_meant(url)) {
         for name in [("cert-file", has_files), ("client-cert-auth", needs_client_cert)]
             .into_iter()
             .filter_map(|(name, is_given)| is_given.then_some(name))

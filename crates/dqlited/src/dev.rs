@@ -14,8 +14,10 @@ use self::command::{Command, HELP};
 use self::members::{Members, client_url};
 
 use crate::failure::Failure;
+use crate::manage::Target;
+use crate::output::Output;
 use crate::start::signals::Signals;
-use crate::status::{self, Output, StatusOptions};
+use crate::status::{self, StatusOptions};
 
 /// Runs the cluster until the user ends it.
 pub async fn run(topology: &'static Topology) -> Result<(), Failure> {
@@ -125,12 +127,12 @@ async fn carry_out(command: Command, links: &Links, members: &mut Members) -> Re
 async fn show_status(members: usize) -> Result<(), Failure> {
     let endpoints: Vec<_> = (0..members).map(client_url).collect();
     let options = StatusOptions {
-        output: Output::Table,
-        endpoints: endpoints.join(","),
+        target: Target { data_dir: None, output: Output::Table, timeout: std::time::Duration::from_secs(1) },
+        endpoints: Some(endpoints.join(",")),
         ca: None,
         cert: None,
         key: None,
-        timeout: "1s".into(),
+        watches: false,
     };
-    status::run(options, &mut std::io::stdout()).await
+    status::run(&options).await
 }

@@ -42,8 +42,12 @@ pub fn cli() -> String {
         );
     };
     section(&mut root.clone());
-    for command in root.get_subcommands_mut() {
-        section(command);
+    let is_shown = |command: &&mut clap::Command| command.get_name() != "help";
+    for command in root.get_subcommands_mut().filter(is_shown) {
+        match command.has_subcommands() {
+            true => command.get_subcommands_mut().filter(is_shown).for_each(&mut section),
+            false => section(command),
+        }
     }
     text
 }
@@ -56,7 +60,9 @@ pub fn config() -> String {
          `--data-dir=/var/lib/dqlited` | highest |\n| environment variable | \
          `DQLITED_DATA_DIR=/var/lib/dqlited` | |\n| key in the file given by `--config-file` | `data-dir: \
          /var/lib/dqlited` | lowest |\n\nUnlike in etcd, a configuration file does not disable flags and \
-         environment variables. An empty value stands for the default.\n\n## Configuration \
+         environment variables. An empty value stands for the default.\n\nName, site, addresses and the paths of \
+         certificates are remembered in `settings.toml` in the data directory. They count if a later start does not \
+         give them; an empty value, like `--site=`, forgets one. `dqlited status` shows where each value comes from.\n\n## Configuration \
          file\n\n```toml\nname = \"one\"\ndata-dir = \"/var/lib/dqlited\"\nlisten-client-urls = \
          [\"http://127.0.0.1:2379\"]\nadvertise-client-urls = \
          \"http://127.0.0.1:2379\"\nauto-compaction-retention = \"30m\"\n```\n\n- The format is TOML \

@@ -3,8 +3,10 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use serde::{Deserialize, Serialize};
+
 /// Decides the exit code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// The program was called correctly, but the work failed: exit code 1.
     Work,
@@ -13,7 +15,7 @@ pub enum Kind {
 }
 
 /// An error for the person at the keyboard, printed as `error: ...` and, if something may help, `hint: ...`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// Decides the exit code.
     pub kind: Kind,
@@ -27,6 +29,11 @@ impl Failure {
     /// The work failed.
     pub fn new(text: impl Into<String>) -> Self {
         Failure { kind: Kind::Work, text: text.into(), hint: None }
+    }
+
+    /// The work failed with an error whose text says it all.
+    pub fn of(error: impl fmt::Display) -> Self {
+        Failure::new(error.to_string())
     }
 
     /// A flag, an environment variable or a file is wrong.

@@ -20,7 +20,7 @@ const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_0
 /// The message to the user.
 pub fn settings(arguments: Vec<String>, variables: Vec<(String, String)>) -> Result<(), String> {
     let read = |arguments| match cli::parse(arguments)? {
-        Call::Start(flags) => Config::from_settings(Settings::read(flags, variables)?).map(|_| ()),
+        Call::Start(options) => Config::from_settings(Settings::read(options.flags, variables)?).map(|_| ()),
         _ => Ok(()),
     };
     read(arguments).map_err(|failure| failure.to_string())

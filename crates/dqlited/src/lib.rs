@@ -1,9 +1,11 @@
-//! The `dqlited` program: command line, settings, TLS and logs. Runs a member or shows the status of running
-//! ones.
+//! The `dqlited` program: command line, settings, TLS and logs. Runs a member, or manages the cluster of a
+//! running one.
 
+mod admin;
 mod allocator;
 mod bus_error;
 mod cli;
+mod clock;
 mod config;
 mod dev;
 #[cfg(test)]
@@ -11,15 +13,23 @@ mod documents;
 mod failure;
 mod file;
 mod flags;
+mod frame;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod join;
+mod manage;
+mod names;
 mod nearest;
 mod open_files;
+mod output;
+mod private_file;
+mod remembered;
 mod settings;
 mod start;
 mod status;
 mod telemetry;
 mod tls;
+mod unix_socket;
 mod urls;
 mod values;
 mod version;
@@ -29,6 +39,7 @@ use std::process::ExitCode;
 
 use crate::cli::Call;
 use crate::failure::Failure;
+use crate::output::print;
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -45,8 +56,13 @@ pub fn main() -> ExitCode {
 
 fn run(arguments: Vec<String>) -> Result<(), Failure> {
     match cli::parse(arguments)? {
-        Call::Start(flags) => start::run(flags),
-        Call::Status(options) => runtime()?.block_on(status::run(options, &mut std::io::stdout())),
+        Call::Start(options) => start::run(&options),
+        Call::Join(options) => join::run(&options),
+        Call::Manage(target, request) => runtime()?.block_on(manage::run(&target, request)),
+        Call::ClientCertificate { target, name, folder } => {
+            runtime()?.block_on(manage::client_certificate(&target, &name, &folder))
+        }
+        Call::Status(options) => runtime()?.block_on(status::run(&options)),
         Call::Dev(topology) => {
             let runtime = runtime()?;
             let ended = runtime.block_on(dev::run(topology));
@@ -57,12 +73,6 @@ fn run(arguments: Vec<String>) -> Result<(), Failure> {
         Call::Version => print(&version::text()),
         Call::Print(text) => print(&text),
     }
-}
-
-fn print(text: &str) -> Result<(), Failure> {
-    std::io::stdout()
-        .write_all(text.as_bytes())
-        .map_err(|error| Failure::new(format!("cannot write to standard output: {error}")))
 }
 
 /// The async runtime.

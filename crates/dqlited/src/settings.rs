@@ -1,7 +1,7 @@
 //! Merges the settings from the configuration file, the `DQLITED_` variables and the flags. Each of these
-//! takes precedence over the ones before it.
+//! takes precedence over the ones before it, and all of them over remembered and derived values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::failure::Failure;
@@ -13,6 +13,10 @@ use crate::{file, values};
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
+    /// `--address`, from which it is derived.
+    Address,
+    /// An earlier start, which has written the file with this path.
+    Remembered(String),
     /// The configuration file: its path and the key as written in it.
     File(String, String),
     /// An environment variable.
@@ -36,6 +40,8 @@ pub struct Given {
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     given: BTreeMap<&'static str, Given>,
+    /// Settings that were given with an empty value, which also overrides a remembered one.
+    cleared: BTreeSet<&'static str>,
     /// Log lines about these settings.
     pub notices: Notices,
 }
@@ -131,10 +137,27 @@ impl Settings {
         }
         if given.text.is_empty() {
             self.given.remove(target);
+            self.cleared.insert(target);
         } else {
             self.given.insert(target, given);
         }
         Ok(())
+    }
+
+    /// Sets a value unless another source has set it.
+    pub fn fall_back(&mut self, name: &'static str, text: String, source: Source) -> Result<(), Failure> {
+        let is_forgotten = self.cleared.contains(name) && matches!(source, Source::Remembered(_));
+        if self.is_given(name) || is_forgotten { Ok(()) } else { self.put(name, text, source) }
+    }
+
+    /// Where the value comes from. `None` for a default.
+    pub fn source(&self, name: &str) -> Option<&Source> {
+        self.given.get(name).map(|given| &given.source)
+    }
+
+    /// All values that are not defaults, by name.
+    pub fn given(&self) -> impl Iterator<Item = &Given> {
+        self.given.values()
     }
 
     /// Whether any source sets it.
@@ -215,6 +238,17 @@ impl Settings {
 }
 
 impl Given {
+    /// Where the value comes from, for `dqlited status`.
+    pub fn origin(&self) -> String {
+        match &self.source {
+            Source::Address => "follows from address".to_string(),
+            Source::Remembered(_) => "remembered".to_string(),
+            Source::File(path, _) => format!("file {path}"),
+            Source::Variable => format!("variable {}", self.label()),
+            Source::Flag => "flag".to_string(),
+        }
+    }
+
     fn label(&self) -> String {
         match &self.source {
             Source::File(path, key) => format!("{path}: {key}"),
@@ -228,6 +262,8 @@ impl Source {
     fn name_of(&self, flag: &Flag) -> String {
         match self {
             Source::Flag => format!("--{}", flag.name),
+            Source::Address => format!("--{} (from --address)", flag.name),
+            Source::Remembered(path) => format!("--{} (remembered in {path})", flag.name),
             Source::Variable => flag.variable(),
             Source::File(..) => flag.name.to_string(),
         }

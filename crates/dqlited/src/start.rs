@@ -1,41 +1,79 @@
 //! `dqlited start`: all steps from reading the settings to a clean exit.
 
-mod data_dir;
+pub mod data_dir;
 mod greeting;
-mod listeners;
+mod launch;
+pub mod listeners;
 mod options;
 mod peer_certificate;
+mod peer_port;
 mod peers;
+pub mod pending_join;
 mod restart;
 pub mod signals;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlited_etcd::Parts;
 use dqlited_etcd::server::{Services, serve};
-use dqlited_raft::{Environment, Node, StartError};
-use rustls::ServerConfig;
+use dqlited_raft::{Environment, Node};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use self::peers::TcpNetwork;
 use self::signals::Signals;
+use crate::admin::{Admin, socket};
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::open_files::ConnectionLimits;
+use crate::output::Output;
 use crate::settings::Settings;
-use crate::{bus_error, open_files, runtime, telemetry, tls, version};
+use crate::tls::own::OwnCertificates;
+use crate::{bus_error, open_files, remembered, runtime, telemetry, tls, version};
 
 /// How long running calls may continue after a signal. Watches and other endless calls are cancelled after
 /// it.
 const CALLS_GRACE: Duration = Duration::from_secs(3);
-/// How long the member may take to transfer its leadership, and again to commit and end its threads.
-const NODE_GRACE: Duration = Duration::from_secs(10);
+/// Time limit for the leadership transfer, and again for handing over the vote.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// After this time, a stopping member waits for nobody. That leaves a second for its last commit, and a stop takes ten at most.
+const STOP_GRACE: Duration = Duration::from_secs(9);
+
+/// The command line of `dqlited start`.
+#[derive(Clone, Debug)]
+pub struct StartOptions {
+    /// The settings, in the order of the command line.
+    pub flags: Vec<(&'static str, String)>,
+    /// `--output`.
+    pub output: Output,
+    /// `--timeout`: how long the member may take until it serves.
+    pub timeout: Option<Duration>,
+    /// `--new-site`.
+    pub is_new_site: bool,
+}
+
+impl StartOptions {
+    /// The settings of the flags, the variables and the configuration file.
+    pub fn settings(&self) -> Result<Settings, Failure> {
+        Settings::read(self.flags.clone(), variables())
+    }
+
+    /// The command line for a restart. It is that of `start` also after `join`, and has no time limit.
+    fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec!["start".to_string()];
+        arguments.extend(self.flags.iter().map(|(name, text)| format!("--{name}={text}")));
+        arguments.extend((self.output == Output::Json).then(|| "--output=json".to_string()));
+        arguments.extend(self.is_new_site.then(|| "--new-site".to_string()));
+        arguments
+    }
+}
 
 /// Runs a member until it is stopped or fails.
-pub fn run(flags: Vec<(&'static str, String)>) -> Result<(), Failure> {
-    let config = Config::from_settings(Settings::read(flags, variables())?)?;
+pub fn run(given: &StartOptions) -> Result<(), Failure> {
+    let mut settings = given.settings()?;
+    remembered::recall(&mut settings)?;
+    let config = Config::from_settings(settings)?;
     telemetry::start(&config);
     for line in &config.notices.infos {
         info!("{line}");
@@ -49,79 +87,105 @@ pub fn run(flags: Vec<(&'static str, String)>) -> Result<(), Failure> {
     }
     // Dropped last, because the directories may contain listener sockets.
     let _new_folders = data_dir::prepare(&config)?;
-    let tls = config.tls.as_ref().map(tls::server).transpose()?;
     let runtime = runtime()?;
-    let result = runtime.block_on(member(&config, tls, connection_limits));
+    let result = runtime.block_on(member(&config, given, connection_limits));
     // Tasks that still run have nothing left to write.
     runtime.shutdown_background();
     match result? {
         Exit::Stopped => Ok(()),
-        Exit::Restart => Err(restart::restart()),
+        Exit::Restart => Err(restart::restart(given.arguments())),
     }
 }
 
 /// Why a member ended cleanly.
 enum Exit {
-    /// A signal asked for it.
+    /// A signal or `dqlited stop` asked for it.
     Stopped,
     /// The next start installs a snapshot, or replaces the damaged store.
     Restart,
 }
 
-async fn member(
-    config: &Config,
-    tls: Option<Arc<ServerConfig>>,
-    connection_limits: ConnectionLimits,
-) -> Result<Exit, Failure> {
+async fn member(config: &Config, given: &StartOptions, limits: ConnectionLimits) -> Result<Exit, Failure> {
+    let own = config.address.as_ref().map(|_| OwnCertificates::load(&config.data_dir)).transpose()?;
+    let tls = config.tls.as_ref().map(|files| tls::server_with(files, own.as_ref())).transpose()?;
     let mut signals = Signals::new()?;
     let bound = listeners::bind(config, tls).await?;
-    let parts = Parts::new(options::etcd(config, connection_limits));
+    let parts = Parts::new(options::etcd(config, limits));
+    let admin = Admin::new(config, &parts, own);
     let mut environment = Environment { observer: parts.observer(), ..environment() };
     if !config.cluster.listen_peer.is_empty() {
-        environment.network = Arc::new(TcpNetwork::bind(config, connection_limits.peers)?);
+        environment.network = Arc::new(TcpNetwork::bind(config, &admin, limits.peers)?);
     }
-    let node = tokio::select! {
-        started = Node::start_in(environment, options::node(config), parts.listener()) => match started {
-            Ok(node) => node,
-            Err(StartError::MustRestart) => return Ok(Exit::Restart),
-            Err(error) => return Err(Failure::new(error.to_string())),
-        },
+    let admin_socket = socket::serve(&admin);
+    let launched = tokio::select! {
+        launched = launch::launch(config, given, &admin, environment, parts.listener()) => launched?,
+        failure = time_limit(given.timeout) => return Err(failure),
         // Nothing was acknowledged yet. The next start continues with the data on disk.
-        signal = signals.next() => {
+        signal = stop_request(&mut signals, &admin) => {
             info!(signal, "stopped during startup");
             return Ok(Exit::Stopped);
         }
     };
-    let greeting = greeting::text(config, &node, &bound);
-    let (stop, stopping) = watch::channel(false);
+    let Some(node) = launched else { return Ok(Exit::Restart) };
+    // Only now, because a directory that is in use or read-only has ended the start with a better message.
+    if let Err(error) = &admin_socket {
+        warn!(error, "no admin socket, commands like `dqlited stop` cannot reach this member");
+    }
     let services = Services::new(node.clone(), parts);
+    if node.status().store_fault.is_none() {
+        let (member, data_dir) = (format!("{:x}", node.member_id().0), config.data_dir.display());
+        info!(member, name = config.name, %data_dir, version = version::OWN, "serving");
+        greeting::print(config, &node, &bound.urls, given.output);
+    }
+    serve_until_stopped(&node, services, bound, signals, &admin).await
+}
+
+async fn serve_until_stopped(
+    node: &Node,
+    services: Arc<Services>,
+    bound: listeners::Bound,
+    mut signals: Signals,
+    admin: &Admin,
+) -> Result<Exit, Failure> {
+    let (stop, stopping) = watch::channel(false);
     let (endpoints, socket_files) = bound.into_endpoints();
     let mut served = tokio::spawn(serve(services, endpoints, stopping, CALLS_GRACE));
-    let (member, data_dir) = (format!("{:x}", node.member_id().0), config.data_dir.display());
-    if node.status().store_fault.is_none() {
-        info!(member, name = config.name, %data_dir, version = version::OWN, "serving");
-        greeting::print(&greeting);
-    }
-
     let mut exit = Exit::Stopped;
     tokio::select! {
-        signal = signals.next() => info!(signal, "stopping"),
+        signal = stop_request(&mut signals, admin) => info!(signal, "stopping"),
         () = node.must_restart() => exit = Exit::Restart,
         reason = node.failed() => return Err(Failure::new(format!("the member has failed: {reason}"))),
         _ = &mut served => return Err(Failure::new("the client listeners have failed")),
     }
+    let asked = Instant::now();
     signals.exit_on_next();
     // While clients are still served, so that their writes continue under the next leader.
-    node.prepare_stop(NODE_GRACE).await;
+    node.prepare_stop(HANDOVER_TIMEOUT).await;
     // Fails only if the listeners have already stopped.
     let _ = stop.send(true);
     if served.await.is_err() {
         warn!("the client listeners did not stop cleanly");
     }
-    node.stop(NODE_GRACE).await;
+    node.stop(STOP_GRACE.saturating_sub(asked.elapsed())).await;
     drop(socket_files);
     info!("stopped");
-    Ok(exit)
+    Ok(if *admin.stop.borrow() { Exit::Stopped } else { exit })
+}
+
+/// Waits for a signal or `dqlited stop`, and returns its name.
+async fn stop_request(signals: &mut Signals, admin: &Admin) -> &'static str {
+    let mut stop = admin.stop.subscribe();
+    tokio::select! {
+        signal = signals.next() => signal,
+        _ = stop.wait_for(|is_asked| *is_asked) => "dqlited stop",
+    }
+}
+
+async fn time_limit(timeout: Option<Duration>) -> Failure {
+    let Some(timeout) = timeout else { return std::future::pending().await };
+    tokio::time::sleep(timeout).await;
+    Failure::new(format!("the member is not ready after {timeout:?}"))
+        .hint("the log above says what it was waiting for; --timeout allows more time")
 }
 
 /// The real clock, random numbers, disk and threads.

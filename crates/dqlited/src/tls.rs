@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
@@ -18,12 +18,15 @@ use crate::config::{NamedFile, TlsFiles};
 use crate::failure::Failure;
 
 pub mod certificate;
+pub mod own;
 mod p224;
+pub mod pinned;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trust;
 
 use self::certificate::Certificate;
+use self::own::OwnCertificates;
 use self::trust::Trust;
 
 /// Minimum time between two checks whether the files have changed.
@@ -31,8 +34,21 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The configuration of a listener.
 pub fn server(files: &TlsFiles) -> Result<Arc<ServerConfig>, Failure> {
+    server_with(files, None)
+}
+
+/// The configuration of a listener whose files may be those of the cluster's own CA. These are taken from memory, so
+/// that a renewal has its effect at once, and also on a full disk.
+pub fn server_with(
+    files: &TlsFiles,
+    own: Option<&Arc<OwnCertificates>>,
+) -> Result<Arc<ServerConfig>, Failure> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let resolver = FileCertificate::open(files, provider.clone())?;
+    let owner_of = |file: &NamedFile| own.filter(|own| own.has_file(&file.path)).cloned();
+    let resolver: Arc<dyn ResolvesServerCert> = match owner_of(&files.cert) {
+        Some(own) => own,
+        None => Arc::new(FileCertificate::open(files, provider.clone())?),
+    };
     let versions: &[_] = match (files.without_tls12, files.without_tls13) {
         (true, _) => &[&TLS13],
         (_, true) => &[&TLS12],
@@ -42,10 +58,17 @@ pub fn server(files: &TlsFiles) -> Result<Arc<ServerConfig>, Failure> {
         .with_protocol_versions(versions)
         .map_err(|error| Failure::new(format!("TLS: {error}")))?;
     let builder = match &files.client_ca {
-        Some(ca) => builder.with_client_cert_verifier(trust(&ca.setting, &ca.path, &provider)?),
+        Some(ca) => match owner_of(ca) {
+            Some(own) => builder.with_client_cert_verifier(own),
+            None => builder.with_client_cert_verifier(trust(&ca.setting, &ca.path, &provider)?),
+        },
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_cert_resolver(Arc::new(resolver));
+    let mut config = builder.with_cert_resolver(resolver);
+    if own.is_some() {
+        // A resumed session shows no certificate, and would outlive `renew-ca --distrust-old`.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+    }
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -89,6 +112,17 @@ pub fn peer_client(files: &TlsFiles) -> Result<Arc<ClientConfig>, Failure> {
         .with_client_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
+}
+
+/// When the first certificate in a file expires, in seconds since 1970.
+pub fn expiry(file: &NamedFile) -> Option<u64> {
+    let chain = certificates(&file.setting, &file.path).ok()?;
+    Some(Certificate::parse(&chain[0]).ok()?.validity().1.as_secs())
+}
+
+/// The name of the issuer of the first certificate in a file.
+pub fn issuer(path: &Path) -> Option<String> {
+    Some(Certificate::parse(&certificates("", path).ok()?[0]).ok()?.issuer())
 }
 
 fn trust(setting: &str, path: &Path, provider: &CryptoProvider) -> Result<Arc<Trust>, Failure> {

@@ -133,7 +133,7 @@ fn split_scheme(part: &str) -> Result<(String, &str), String> {
 }
 
 /// Splits `HOST:PORT`. IPv6 addresses must be in brackets.
-fn host_port(text: &str) -> Result<Address, String> {
+pub fn host_port(text: &str) -> Result<Address, String> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {
             let (host, rest) =

@@ -28,6 +28,8 @@ pub struct Parts {
     /// Delivers events to watches.
     pub(crate) hub: Arc<Hub>,
     pub(crate) leases: Arc<LeaseTable>,
+    /// Changes when all clients with TLS must connect again.
+    pub(crate) trust_revoked: tokio::sync::watch::Sender<()>,
 }
 
 impl Parts {
@@ -42,7 +44,13 @@ impl Parts {
             options: Arc::new(options),
             hub: Hub::new(WatchLimits::default()),
             leases: LeaseTable::new(),
+            trust_revoked: Default::default(),
         }
+    }
+
+    /// Closes the TLS connections of all clients, because a CA that may have signed them is no longer trusted.
+    pub fn close_tls_connections(&self) {
+        self.trust_revoked.send_replace(());
     }
 
     /// Measures disk times, compactions and snapshots of the member.

@@ -219,6 +219,10 @@ pub fn from_command_error(error: CommandError) -> Status {
         CommandError::PeerUrlExists => EtcdError::PeerUrlExists,
         CommandError::NotALearner => EtcdError::NotALearner,
         CommandError::LastVoter => EtcdError::NotEnoughStartedMembers,
+        // No call of etcd's API proposes these commands.
+        CommandError::NameExists | CommandError::CredentialsChanged => {
+            return Status::failed_precondition(format!("etcdserver: {error}"));
+        }
         // Only a member that starts can get this error.
         CommandError::MemberRemoved => EtcdError::Stopped,
         // Limits of our own, far beyond what clients of etcd do.

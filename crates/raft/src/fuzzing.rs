@@ -184,8 +184,12 @@ pub fn identity(folder: &Path, file: &[u8]) {
 /// Valid identity files without their checksums.
 pub fn identities(folder: &Path) -> Vec<Vec<u8>> {
     let files = RealDisk::open(folder).expect("a folder");
-    let known =
-        |member| KnownMember { member, peer_urls: vec!["http://a:2380".into()], incarnation: "a".into() };
+    let known = |member| KnownMember {
+        member,
+        peer_urls: vec!["http://a:2380".into()],
+        incarnation: "a".into(),
+        public_key: Vec::new(),
+    };
     let alone =
         Identity { incarnation: "b".into(), cluster_id: 5, member_id: 6, boot: 1, ..Default::default() };
     let founder = Identity {

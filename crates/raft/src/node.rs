@@ -1,13 +1,12 @@
 //! The handle on a running member. Most methods call one component.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dqlited_store::read::{MemberRecord, ReadView};
+use dqlited_store::read::ReadView;
 use dqlited_store::{Command, MemberId, Revision, StoreError};
 use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, watch};
@@ -27,8 +26,6 @@ use crate::election::transfer::TransferError;
 use crate::environment::Environment;
 use crate::environment::context::Context;
 use crate::environment::store_damage::ReadOnly;
-use crate::membership::check_change::{MemberChange, Objection};
-use crate::membership::contacts::Contact;
 use crate::membership::members::Members;
 use crate::options::NodeOptions;
 use crate::peer_service::service::PeerService;
@@ -40,7 +37,7 @@ use crate::read::permits::ReadPermits;
 use crate::read::reads::{Barrier, Reads, Timed};
 use crate::snapshot::fetch::StoreFetcher;
 use crate::snapshot::receiver::SnapshotReceiver;
-use crate::start;
+use crate::start::Starting;
 use crate::start_error::StartError;
 use crate::status::{LeaderState, NodeCounters, NodeStatus};
 
@@ -98,7 +95,7 @@ impl Node {
         options: NodeOptions,
         listener: Arc<dyn ApplyListener>,
     ) -> BoxFuture<'static, Result<Node, StartError>> {
-        Box::pin(start::start(environment, options, listener))
+        Box::pin(async move { Starting::begin(environment, options, listener).await?.finish().await })
     }
 
     /// This member's id.
@@ -392,50 +389,6 @@ impl Node {
         }
     }
 
-    /// The records of the cluster's members, as published here.
-    ///
-    /// # Errors
-    /// [`ReadFailure`].
-    pub async fn members(&self) -> Result<Vec<MemberRecord>, ReadFailure> {
-        Ok(self.parts.reads.member_records(self.local_barrier()).await?.0)
-    }
-
-    /// The members that vote.
-    pub fn voters(&self) -> BTreeSet<MemberId> {
-        self.parts.consensus.quorum().voters()
-    }
-
-    /// How well the leader reaches each member. `None` if no leader answers before the deadline.
-    pub async fn contacts(&self, deadline: Instant) -> Option<BTreeMap<MemberId, Contact>> {
-        self.parts.members.contacts(deadline).await
-    }
-
-    /// Whether other members can connect to this one. If not, none can be added.
-    pub fn has_peer_network(&self) -> bool {
-        self.parts.context.environment.network.is_open()
-    }
-
-    /// Asks the leader whether it objects to a membership change.
-    ///
-    /// # Errors
-    /// [`ReadFailure::TimedOut`] if no leader has answered before the deadline.
-    pub async fn check_change(
-        &self,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<Option<Objection>, ReadFailure> {
-        self.parts.members.check_change(change, deadline).await
-    }
-
-    /// Waits until no decision depends on the vote of a removed member any more. Only then may it be switched
-    /// off.
-    ///
-    /// # Errors
-    /// [`ReadFailure::TimedOut`] if it still has its vote at the deadline.
-    pub async fn removal_finished(&self, member: MemberId, deadline: Instant) -> Result<(), ReadFailure> {
-        self.parts.members.removal_finished(member, deadline).await
-    }
-
     /// Transfers leadership to a member, and returns once that or another member leads.
     ///
     /// # Errors
@@ -471,7 +424,8 @@ impl Node {
         let (peers, applied) = (parts.consensus.peers(), parts.reads.visibility.watermarks().applied);
         let mut fault = StoreFault { reason, applied_index: applied.index, ..StoreFault::default() };
         for (member, incarnation) in peers.incarnations() {
-            fault.members.push(KnownMember { member: member.0, peer_urls: peers.urls(member), incarnation });
+            let (peer_urls, public_key) = (peers.urls(member), peers.public_key(member));
+            fault.members.push(KnownMember { member: member.0, peer_urls, incarnation, public_key });
             fault.boots.push(peers.registered_boot(member).into());
         }
         if let Err(error) = record_store_fault(&parts.context, fault).await {

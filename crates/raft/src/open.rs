@@ -126,7 +126,11 @@ fn open_blocking(environment: &Environment, options: &NodeOptions) -> Result<Dis
     let data_dir = DataDir::open(&*environment.disks, &options.data_dir, new)?;
     let has_not_joined = data_dir.joined().is_empty();
     let id_of_urls = ids::member_id(&options.peer_urls, data_dir.cluster_token());
-    if data_dir.is_bootstrapped() && has_not_joined && data_dir.member_id() != id_of_urls {
+    if data_dir.is_bootstrapped()
+        && has_not_joined
+        && !options.uses_keys()
+        && data_dir.member_id() != id_of_urls
+    {
         tracing::warn!(
             data_dir = %options.data_dir.display(),
             member = %data_dir.member_id(),

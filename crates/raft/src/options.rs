@@ -87,6 +87,9 @@ pub struct NodeOptions {
     pub site: String,
     /// How many members may vote at most (`--voters`). 0: every promoted member votes, unless another member has set it.
     pub voters_max: u32,
+    /// The member's public key, if the cluster has its own CA; otherwise empty. Members with keys recognise each other by
+    /// them, may change their peer URLs, and choose their voters.
+    pub public_key: Vec<u8>,
     /// Number of entries that the log keeps before the durable one. `None`: the default for the size of the
     /// cluster.
     pub snapshot_count: Option<u64>,
@@ -105,6 +108,11 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Whether members prove who they are by their registered keys, and not by their addresses.
+    pub(crate) fn uses_keys(&self) -> bool {
+        !self.public_key.is_empty()
+    }
+
     /// The founders of a new cluster, by their ids.
     pub(crate) fn founders(&self) -> BTreeMap<MemberId, InitialMember> {
         let alone = InitialMember { name: self.name.clone(), peer_urls: self.peer_urls.clone() };
@@ -130,6 +138,7 @@ impl Default for NodeOptions {
             is_cluster_token_given: false,
             site: String::new(),
             voters_max: 0,
+            public_key: Vec::new(),
             snapshot_count: None,
             unsafe_no_fsync: false,
             commit_interval: Duration::ZERO,

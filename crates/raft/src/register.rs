@@ -10,6 +10,7 @@ use dqlited_store::{Command, CommandError};
 use crate::data_dir::DataDir;
 use crate::data_dir::error::DataDirError;
 use crate::environment::Disks;
+use crate::membership::address_change::keep_announcing;
 use crate::node::{Node, Parts};
 use crate::proposal::outcome::Proposed;
 use crate::start_error::StartError;
@@ -44,6 +45,7 @@ pub(crate) async fn register(node: &Node) -> Result<(), StartError> {
         () = parts.context.damage.became_read_only() => return Ok(()),
         proposed = registering => proposed?,
         () = node.must_restart() => return Err(StartError::MustRestart),
+        refusal = keep_announcing(&parts.context, parts.consensus.peers()) => return Err(refusal.into()),
         never = log_waiting(node, started) => never,
     };
     match proposed {
@@ -87,6 +89,7 @@ fn entry(parts: &Parts) -> Command {
             protocol_min: PROTOCOL,
             protocol_max: PROTOCOL,
             voters_max: options.voters_max,
+            public_key: options.public_key.clone(),
         })),
     }
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use crate::apply::applier::Applier;
@@ -24,7 +25,7 @@ use crate::environment::context::Context;
 use crate::membership::bootstrap::BootstrapError;
 use crate::membership::known_members::KnownMembersError;
 use crate::membership::members::Members;
-use crate::membership::{bootstrap, known_members};
+use crate::membership::{address_change, bootstrap, known_members};
 use crate::node::{self, Node, Parts};
 use crate::open::{self, Disk};
 use crate::options::NodeOptions;
@@ -38,29 +39,54 @@ use crate::snapshot::sender::SnapshotSender;
 use crate::start_error::StartError;
 use crate::transport::peers::Peers;
 
-/// Starts the member, and returns once the first entry of this start is applied.
-pub(crate) async fn start(
-    environment: Environment,
-    options: NodeOptions,
-    listener: Arc<dyn ApplyListener>,
-) -> Result<Node, StartError> {
-    let (context, disk) = open::open(environment, options).await?;
-    let node = match start_components(&context, disk, listener).await {
-        Ok(node) => node,
-        Err(error) => return Err(reason_for(error, &context).await),
-    };
-    if context.damage.replaced().is_some() {
-        // Nothing can be applied, so the member is not registered before the next start.
-        node.parts.proposer.stop();
-        node.parts.reads.visibility.stop();
-        return Ok(node);
+/// A member that votes and follows, but cannot serve before its start is registered.
+pub struct Starting(Node);
+
+impl Starting {
+    /// The first half of [`Node::start_in`], for a caller that shows the member's status while it waits for a quorum.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn begin(
+        environment: Environment,
+        options: NodeOptions,
+        listener: Arc<dyn ApplyListener>,
+    ) -> BoxFuture<'static, Result<Starting, StartError>> {
+        Box::pin(async move {
+            let (context, disk) = open::open(environment, options).await?;
+            match start_components(&context, disk, listener).await {
+                Ok(node) => Ok(Starting(node)),
+                Err(error) => Err(reason_for(error, &context).await),
+            }
+        })
     }
-    if let Err(error) = register::register(&node).await {
-        node.stop(Duration::ZERO).await;
-        return Err(error);
+
+    /// The member, for its status and for local reads. Nothing may be proposed yet.
+    pub fn node(&self) -> &Node {
+        &self.0
     }
-    context.damage.started();
-    Ok(node)
+
+    /// Returns once the first entry of this start is applied.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn finish(self) -> BoxFuture<'static, Result<Node, StartError>> {
+        let Starting(node) = self;
+        Box::pin(async move {
+            if node.parts.context.damage.replaced().is_some() {
+                // Nothing can be applied, so the member is not registered before the next start.
+                node.parts.proposer.stop();
+                node.parts.reads.visibility.stop();
+                return Ok(node);
+            }
+            if let Err(error) = register::register(&node).await {
+                node.stop(Duration::ZERO).await;
+                return Err(error);
+            }
+            node.parts.context.damage.started();
+            Ok(node)
+        })
+    }
 }
 
 /// Some errors only follow from a failure, whose reason says more: which file is damaged, for example, and
@@ -108,6 +134,7 @@ async fn start_components(
     let service = PeerService::start(context, peers.clone(), new_cluster);
     bootstrap::run(context, service.bootstrap(), &peers, &log_store).await?;
     let data_dir = bootstrap::record(context, data_dir).await?;
+    address_change::announce(context, &peers, &membership).await?;
 
     let snapshots = SnapshotSender::new(context, peers.clone(), store, log, &data_dir, &applier, &reads);
     let machine = StateMachine::new(context, &state, membership, &applier);

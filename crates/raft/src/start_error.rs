@@ -8,6 +8,7 @@ use dqlited_store::{Damage, DamagedPart, StoreError};
 
 use crate::consensus::raft::ConsensusError;
 use crate::data_dir::error::DataDirError;
+use crate::membership::address_change::MoveRefused;
 use crate::membership::bootstrap::BootstrapError;
 use crate::membership::join::JoinError;
 use crate::membership::known_members::KnownMembersError;
@@ -78,6 +79,9 @@ pub enum StartError {
     /// The member cannot join the cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// The cluster refuses the member's new address.
+    #[error(transparent)]
+    Move(#[from] MoveRefused),
     /// The member was removed, or its records cannot be read.
     #[error(transparent)]
     KnownMembers(#[from] KnownMembersError),

@@ -1,5 +1,7 @@
 //! The state and the counters of a member, which can be read without waiting.
 
+use std::time::Duration;
+
 use dqlited_store::{MemberId, Revision};
 
 /// The leader, as this member sees it.
@@ -72,4 +74,27 @@ pub struct NodeCounters {
     pub log_syncs: u64,
     /// Bytes written to the log.
     pub log_bytes_written: u64,
+}
+
+/// This member's connections with another one. Counters begin at this member's start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerStatus {
+    /// The other member.
+    pub member: MemberId,
+    /// Whether it answers probes.
+    pub is_active: bool,
+    /// Time since it last answered a probe.
+    pub silent: Duration,
+    /// The shortest measured round trip.
+    pub round_trip: Option<Duration>,
+    /// How often it has become unreachable.
+    pub disconnections: u64,
+    /// Bytes sent to it, before encryption.
+    pub sent_bytes: u64,
+    /// Bytes received from it, after decryption.
+    pub received_bytes: u64,
+    /// Failed writes and unanswered probes.
+    pub send_failures: u64,
+    /// Failed reads.
+    pub receive_failures: u64,
 }

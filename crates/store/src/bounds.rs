@@ -82,6 +82,7 @@ pub fn check_command(id: &ProposalId, kind: &Kind) -> Result<(), OutOfBounds> {
             check("boot number", start.boot, BOOT_MAX)
         }
         Kind::AddMember(add) => check_member(MemberId(add.member)),
+        Kind::EnrolMember(enrol) => check_member(MemberId(enrol.member)),
         _ => Ok(()),
     }
 }

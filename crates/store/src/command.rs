@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub struct Command {
     /// `None` is a kind that this version does not know. The member must stop then, and never skip the
     /// command.
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub kind: Option<Kind>,
 }
 
@@ -57,6 +57,12 @@ pub enum Kind {
     /// etcd MemberPromote.
     #[prost(message, tag = "13")]
     PromoteMember(PromoteMember),
+    /// Adds a machine that has shown a join token.
+    #[prost(message, tag = "14")]
+    EnrolMember(EnrolMember),
+    /// Replaces the cluster's CA and join tokens.
+    #[prost(message, tag = "15")]
+    SetCredentials(StoredCredentials),
 }
 
 /// Writes a key.
@@ -310,6 +316,9 @@ pub struct RegisterMember {
     /// How many members may vote at most, if the cluster chooses its voters itself. 0 if this member has no say in it.
     #[prost(uint32, tag = "11")]
     pub voters_max: u32,
+    /// The member's public key, if the cluster has its own CA. The peer URLs of such a member count at each start.
+    #[prost(bytes = "vec", tag = "12")]
+    pub public_key: Vec<u8>,
 }
 
 /// Adds a member to the list. The Raft membership, which says who votes, follows the list.
@@ -324,6 +333,45 @@ pub struct AddMember {
     /// Whether the member is a learner, which does not vote until it is promoted.
     #[prost(bool, tag = "3")]
     pub is_learner: bool,
+}
+
+/// Adds a member together with its public key, and reserves its name.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnrolMember {
+    /// A new id, or that of a member that [`AddMember`] has added and that has never started.
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// Peer URLs.
+    #[prost(string, repeated, tag = "2")]
+    pub peer_urls: Vec<String>,
+    /// A name that no other member has.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// Site, empty if none was given.
+    #[prost(string, tag = "4")]
+    pub site: String,
+    /// The only key with which the member's certificates count.
+    #[prost(bytes = "vec", tag = "5")]
+    pub public_key: Vec<u8>,
+}
+
+/// The cluster's CA and join tokens. The store does not interpret them.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StoredCredentials {
+    /// Counts the changes; 0 if there are no credentials. A command applies only if it has the next number.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// The encoded credentials, including the CA's private key.
+    #[prost(bytes = "vec", tag = "2")]
+    pub encoded: Vec<u8>,
+}
+
+impl std::fmt::Debug for StoredCredentials {
+    /// Leaves out the private key.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoredCredentials").field("version", &self.version).finish_non_exhaustive()
+    }
 }
 
 /// Removes a member. Its id is never used again.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::command::{RangeQuery, Txn};
+use crate::command::{RangeQuery, StoredCredentials, Txn};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, LogId, MemberId, Revision};
 use crate::read::{
@@ -134,6 +134,10 @@ impl<V: ReadView> ReadView for ReportingView<'_, V> {
 
     fn removed_members(&self) -> Result<Vec<MemberId>, ReadError> {
         self.on_fatal.report(self.view.removed_members())
+    }
+
+    fn credentials(&self) -> Result<StoredCredentials, ReadError> {
+        self.on_fatal.report(self.view.credentials())
     }
 
     fn history(

@@ -10,6 +10,7 @@ pub mod command;
 mod compact;
 mod compare;
 mod copy;
+mod credentials;
 mod decode;
 pub mod disk;
 mod entry;

@@ -5,7 +5,7 @@ use rusqlite::{Connection, OptionalExtension};
 use prost::Message;
 
 use crate::apply_error::ApplyError;
-use crate::command::{AddMember, RegisterMember, UpdateMember};
+use crate::command::{AddMember, EnrolMember, RegisterMember, UpdateMember};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::read::MemberRecord;
@@ -43,6 +43,7 @@ impl Row {
             boot: start.boot,
             boot_nonce: start.boot_nonce,
             incarnation: start.incarnation,
+            public_key: start.public_key,
         }
     }
 }
@@ -99,11 +100,38 @@ pub(crate) fn is_removed(connection: &Connection, member: u64) -> Result<bool, S
 
 /// Registers a start of a member. Its peer URLs are only used the first time, as in etcd: different flags or
 /// defaults at a later start must not make the member unreachable.
+///
+/// A member with a public key has announced its address before, so its peer URLs count. It also keeps its `--voters`.
 pub(crate) fn register(connection: &Connection, start: &RegisterMember) -> Result<(), StoreError> {
-    let before = row(connection, start.member)?;
-    let (is_learner, known_urls) = before.map(|row| (row.is_learner, row.peer_urls)).unwrap_or_default();
-    let peer_urls = if known_urls.is_empty() { start.peer_urls.clone() } else { known_urls };
-    write(connection, &Row { start: start.clone(), peer_urls, is_learner })
+    let before = row(connection, start.member)?.unwrap_or_default();
+    let mut start = start.clone();
+    let has_key = !start.public_key.is_empty();
+    if has_key && start.voters_max == 0 {
+        start.voters_max = before.start.voters_max;
+    }
+    let moves = has_key && !is_url_taken(connection, start.member, &start.peer_urls)?;
+    let peer_urls =
+        if moves || before.peer_urls.is_empty() { start.peer_urls.clone() } else { before.peer_urls };
+    write(connection, &Row { start, peer_urls, is_learner: before.is_learner })
+}
+
+/// Adds a member with its key, or gives the key to a member that was added without one.
+pub(crate) fn enrol(connection: &Connection, enrol: &EnrolMember) -> Result<(), ApplyError> {
+    let EnrolMember { member, peer_urls, name, site, public_key } = enrol.clone();
+    let (all, added) = (rows(connection)?, row(connection, member)?.unwrap_or_default());
+    let is_id_taken =
+        added.start.boot != 0 || !added.start.public_key.is_empty() || is_removed(connection, member)?;
+    if is_id_taken || all.iter().any(|row| row.start.public_key == public_key) {
+        return Err(CommandError::MemberExists.into());
+    }
+    check_urls(connection, member, &peer_urls)?;
+    if all.iter().any(|row| row.start.name == name) {
+        return Err(CommandError::NameExists.into());
+    }
+    // Inherited, so that the setting outlives the member that was started with it.
+    let voters_max = all.iter().map(|row| row.start.voters_max).max().unwrap_or_default();
+    let start = RegisterMember { member, name, site, public_key, voters_max, ..RegisterMember::default() };
+    Ok(write(connection, &Row { start, peer_urls, is_learner: added.is_learner })?)
 }
 
 /// Adds a member, which may join from now on.
@@ -150,7 +178,14 @@ pub(crate) fn remove(connection: &Connection, member: u64) -> Result<(), ApplyEr
 
 /// Refuses peer URLs that another member has.
 fn check_urls(connection: &Connection, member: u64, peer_urls: &[String]) -> Result<(), ApplyError> {
+    if is_url_taken(connection, member, peer_urls)? {
+        Err(CommandError::PeerUrlExists.into())
+    } else {
+        Ok(())
+    }
+}
+
+fn is_url_taken(connection: &Connection, member: u64, peer_urls: &[String]) -> Result<bool, StoreError> {
     let others = rows(connection)?.into_iter().filter(|row| row.start.member != member);
-    let is_taken = others.flat_map(|row| row.peer_urls).any(|url| peer_urls.contains(&url));
-    if is_taken { Err(CommandError::PeerUrlExists.into()) } else { Ok(()) }
+    Ok(others.flat_map(|row| row.peer_urls).any(|url| peer_urls.contains(&url)))
 }

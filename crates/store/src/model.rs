@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use self::txn::{EntryChanges, has_put};
-use crate::command::{AlarmKind, Kind};
+use crate::command::{AlarmKind, Kind, StoredCredentials};
 use crate::entry::{Entry, EntryBody};
 use crate::event::{Event, EventKind, KeyValue, Previous};
 use crate::ids::{LogId, ProposalId, Revision};
@@ -40,6 +40,7 @@ pub struct Model {
     members: BTreeMap<u64, ModelMember>,
     /// Ids of removed members.
     removed: BTreeSet<u64>,
+    credentials: StoredCredentials,
     applied: Option<LogId>,
 }
 
@@ -52,6 +53,9 @@ pub struct ModelMember {
     pub peer_urls: Vec<String>,
     /// Whether the member is a learner, which does not vote until it is promoted.
     pub is_learner: bool,
+    /// Public key; may be empty.
+    pub public_key: Vec<u8>,
+    has_started: bool,
 }
 
 impl Default for Model {
@@ -65,6 +69,7 @@ impl Default for Model {
             boots: BTreeMap::new(),
             members: BTreeMap::new(),
             removed: BTreeSet::new(),
+            credentials: StoredCredentials::default(),
             applied: None,
         }
     }
@@ -179,6 +184,8 @@ impl Model {
             Kind::UpdateMember(update) => changes.update_member(update)?,
             Kind::PromoteMember(promote) => changes.promote_member(promote)?,
             Kind::RemoveMember(remove) => changes.remove_member(remove)?,
+            Kind::EnrolMember(enrol) => changes.enrol_member(enrol)?,
+            Kind::SetCredentials(next) => changes.set_credentials(next)?,
             Kind::Noop(_) => Response::Done,
         };
         let after = changes.after;

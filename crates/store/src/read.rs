@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use crate::command::{RangeQuery, Txn};
+use crate::command::{RangeQuery, StoredCredentials, Txn};
 use crate::error::StoreError;
 use crate::event::{Event, KeyValue};
 use crate::ids::{LeaseId, LogId, MemberId, Revision};
@@ -108,6 +108,8 @@ pub struct MemberRecord {
     pub boot_nonce: u64,
     /// Random id of its data directory.
     pub incarnation: String,
+    /// Its public key; empty unless the cluster has its own CA.
+    pub public_key: Vec<u8>,
 }
 
 /// A history record, as in HashKV and etcd backups.
@@ -189,6 +191,8 @@ pub trait ReadView {
     fn members(&self) -> Result<Vec<MemberRecord>, ReadError>;
     /// The ids of removed members.
     fn removed_members(&self) -> Result<Vec<MemberId>, ReadError>;
+    /// The cluster's CA and join tokens.
+    fn credentials(&self) -> Result<StoredCredentials, ReadError>;
     /// Passes every history record that etcd would retain to `sink`, ordered by revision and sub-revision.
     /// Used for backups.
     fn history(&self, sink: &mut dyn FnMut(HistoryRecord) -> Result<(), StoreError>)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rusqlite::Connection;
 
 use crate::change::{lease_keys, lease_ttl};
-use crate::command::{RangeQuery, Txn};
+use crate::command::{RangeQuery, StoredCredentials, Txn};
 use crate::error::StoreError;
 use crate::events::events;
 use crate::fatal::{OnFatal, ReportingView};
@@ -250,6 +250,10 @@ impl ReadView for View<'_> {
             .map_err(failed(CONTEXT))?;
         removed.sort_unstable();
         Ok(removed)
+    }
+
+    fn credentials(&self) -> Result<StoredCredentials, ReadError> {
+        Ok(crate::credentials::load(self.connection)?)
     }
 
     fn history(

@@ -214,6 +214,12 @@ pub enum CommandError {
     /// Another member has one of these peer URLs.
     #[error("Peer URLs already exists")]
     PeerUrlExists,
+    /// Another member has this name.
+    #[error("member name already exists")]
+    NameExists,
+    /// The credentials were replaced after the proposer had read them.
+    #[error("the credentials have changed")]
+    CredentialsChanged,
     /// The member to promote is already a voter.
     #[error("can only promote a learner member")]
     NotALearner,

@@ -14,8 +14,10 @@ use crate::error::StoreError;
 use crate::options::StoreOptions;
 use crate::sql::{DATABASE_FILE, WAL_FILE, failed};
 
-/// The format that this version reads and writes, stored in SQLite's `user_version`.
+/// The format of a new store, stored in SQLite's `user_version`.
 pub(crate) const FORMAT: u32 = 2;
+/// The format of a store that also has the table `credentials`.
+pub(crate) const FORMAT_WITH_CREDENTIALS: u32 = 3;
 
 /// Identifies the file as ours, in SQLite's `application_id` ("dqlt").
 const APPLICATION_ID: u32 = 0x6471_6c74;
@@ -133,8 +135,9 @@ pub(crate) fn check_format(connection: &Connection, path: &Path) -> Result<(), S
         })
     };
     let found = read("PRAGMA user_version")?;
-    if found != FORMAT && found != 0 {
-        return Err(StoreError::Format { path: path.to_path_buf(), found, expected: FORMAT });
+    if ![0, FORMAT, FORMAT_WITH_CREDENTIALS].contains(&found) {
+        let expected = found.clamp(FORMAT, FORMAT_WITH_CREDENTIALS);
+        return Err(StoreError::Format { path: path.to_path_buf(), found, expected });
     }
     let application = read("PRAGMA application_id")?;
     let tables = read("SELECT count(*) FROM sqlite_schema")?;

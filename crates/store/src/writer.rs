@@ -309,6 +309,14 @@ impl Writer {
                 self.memory.proposals.remove(remove.member);
                 Response::Done
             }
+            Kind::EnrolMember(enrol) => {
+                members::enrol(&self.connection, enrol)?;
+                Response::Done
+            }
+            Kind::SetCredentials(next) => {
+                crate::credentials::set(&self.connection, next)?;
+                Response::Done
+            }
             Kind::Noop(_) => Response::Done,
         };
         if change.answer.is_over {
@@ -353,6 +361,8 @@ impl Writer {
             | Kind::RemoveMember(_)
             | Kind::UpdateMember(_)
             | Kind::PromoteMember(_)
+            | Kind::EnrolMember(_)
+            | Kind::SetCredentials(_)
             | Kind::Noop(_) => false,
         };
         if is_refused_when_corrupt && self.memory.has_alarm(AlarmKind::Corrupt) {

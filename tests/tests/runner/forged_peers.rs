@@ -112,6 +112,7 @@ async fn without_tls_nobody_takes_the_place_of_a_member_that_was_added() -> Resu
         incarnation: "of a stranger".to_string(),
         name: "stranger".to_string(),
         secret: 7,
+        ..JoinRequest::default()
     };
     let channel = Endpoint::from_shared(member.peer_url())?.connect().await?;
     let refusal = PeerClient::new(channel).join(join).await.err().context("the stranger has joined")?;

@@ -9,14 +9,13 @@ use dqlited_raft::{InitialMember, Timing, is_initialised};
 
 use super::{NamedFile, Notices, TlsFiles, strings, timers};
 use crate::failure::Failure;
-use crate::settings::Settings;
+use crate::names;
+use crate::settings::{Settings, Source};
 use crate::urls::{self, Url};
 
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const SAME_URLS: &str =
     "--initial-cluster and --initial-advertise-peer-urls must list the same URLs for this member";
-
-const SITE_BYTES_MAX: usize = 63;
 
 /// If one of these settings differs from its default, this member accepts peer connections, even if it is
 /// still the only member.
@@ -50,7 +49,7 @@ pub struct Cluster {
     pub joins: bool,
     /// `--listen-peer-urls`. Empty if this member accepts no peer connections.
     pub listen_peer: Vec<Url>,
-    /// TLS of peer connections.
+    /// TLS of peer connections, unless the cluster has its own CA.
     pub tls: Option<TlsFiles>,
     /// The address from which this member connects to others. `None` leaves it to the operating system.
     pub local_address: Option<IpAddr>,
@@ -71,8 +70,7 @@ impl Cluster {
     /// The peer URLs without TLS that other machines can use. The peer port of a single member needs
     /// protection too: whoever can connect to it could join the cluster or impersonate a member.
     pub fn open_urls(&self) -> impl Iterator<Item = &Url> {
-        let is_unprotected = self.tls.is_none();
-        self.listen_peer.iter().filter(move |url| is_unprotected && !url.is_local())
+        self.listen_peer.iter().filter(|url| !url.is_secure && !url.is_local())
     }
 
     /// Parses and checks these settings.
@@ -98,7 +96,8 @@ impl Cluster {
         let (heartbeat_interval, election_timeout) = timers(settings)?;
         let timing = Timing { client_election_timeout: election_timeout, ..Timing::default() };
         let joins = settings.text("initial-cluster-state") == "existing";
-        if !joins && !OPENS_PEER_LISTENER.iter().any(|name| settings.is_changed(name)) {
+        let has_listened = matches!(settings.source("listen-peer-urls"), Some(Source::Remembered(_)));
+        if !joins && !has_listened && !OPENS_PEER_LISTENER.iter().any(|name| settings.is_changed(name)) {
             for name in NEEDS_PEERS.into_iter().filter(|name| settings.is_given(name)) {
                 let label = settings.label(name);
                 notices.infos.push(format!("{label}: has no effect: there are no peer connections"));
@@ -123,15 +122,9 @@ impl Cluster {
 
 /// `--site`, which appears in tables and may become part of a metric.
 fn site(settings: &Settings) -> Result<String, Failure> {
-    let site = settings.text("site");
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    if site.len() > SITE_BYTES_MAX || !site.chars().all(is_allowed) {
-        let text = format!(
-            "{site:?} is not allowed, expected at most {SITE_BYTES_MAX} letters, digits, dots, dashes or underscores"
-        );
-        return Err(settings.error("site", text));
-    }
-    Ok(site.to_string())
+    let Some(site) = settings.optional("site") else { return Ok(String::new()) };
+    names::check(&site).map_err(|error| settings.error("site", error))?;
+    Ok(site)
 }
 
 /// Parses `--initial-cluster`. It must contain this member with the URLs that it advertises.
@@ -186,7 +179,9 @@ fn tls_files(
     members: &[InitialMember],
 ) -> Result<Option<TlsFiles>, Failure> {
     const NEEDED: [&str; 3] = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
-    let is_secure = listen_peer.iter().any(|url| url.is_secure)
+    let has_own_ca = settings.is_given("address");
+    let is_secure = has_own_ca
+        || listen_peer.iter().any(|url| url.is_secure)
         || members.iter().flat_map(|member| &member.peer_urls).any(|url| url.starts_with("https:"));
     if !is_secure {
         return match NEEDED.iter().find(|name| settings.is_given(name)) {
@@ -200,6 +195,9 @@ fn tls_files(
         let text =
             format!("\"{url}\" does not use TLS but other peer URLs do, expected https:// in all of them");
         return Err(settings.error("listen-peer-urls", text));
+    }
+    if has_own_ca {
+        return Ok(None);
     }
     let file = |name: &str| match settings.optional(name) {
         Some(path) => Ok(NamedFile { path: path.into(), setting: settings.label(name) }),

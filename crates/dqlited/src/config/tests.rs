@@ -13,7 +13,7 @@ pub(super) fn read(line: &[&str], variables: &[(&str, &str)]) -> Result<Config, 
     let mut arguments = vec!["start".to_string()];
     arguments.extend(line.iter().map(|part| part.to_string()));
     let flags = match crate::cli::parse(arguments)? {
-        crate::cli::Call::Start(flags) => flags,
+        crate::cli::Call::Start(crate::start::StartOptions { flags, .. }) => flags,
         other => panic!("{other:?}"),
     };
     let variables = variables.iter().map(|(name, text)| (name.to_string(), text.to_string()));

@@ -11,7 +11,22 @@ const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'sta
 }
 
 pub const MEMBER: &[Flag] = &[
-    flag("name", Text, "default", "Human-readable name for this member."),
+    flag("name", Text, "default", "Human-readable name for this member. With --address: the host name."),
+    flag(
+        "address",
+        Text,
+        "",
+        "Name or IP address under which other machines reach this member, as HOST or HOST:PORT. Members use that port \
+         (default 2380) and clients the one below it, both with certificates of the cluster's own CA. Clients on \
+         127.0.0.1 need no TLS. More members are added with `dqlited add-node`.",
+    ),
+    flag(
+        "listen-address",
+        Text,
+        "",
+        "IP address to listen on for --address, as IP or IP:PORT. If not set: --address itself if it is an IP address \
+         of this machine, otherwise all of them.",
+    ),
     flag("data-dir", Text, "dqlited.data", "Path to the data directory. It is created if it does not exist."),
     flag(
         "listen-client-urls",
@@ -108,7 +123,7 @@ pub const CLUSTERING: &[Flag] = &[
         Text,
         "",
         "Name of the place where this member runs: a datacenter or a cloud region. Members of one site may fail together, so \
-         --voters spreads the votes over the sites.",
+         --voters spreads the votes over the sites. If not set: members less than 3 ms apart count as one site.",
     ),
     flag(
         "voters",
@@ -116,8 +131,8 @@ pub const CLUSTERING: &[Flag] = &[
         "",
         "Let the cluster choose the members that vote: at most this many, and if possible so few of each site that the \
          cluster survives the loss of any one. The other members are stand-bys: they serve clients, and get a vote when a \
-         voter stops or is gone. Set it on all members; the largest value counts. If not set: every member votes, as in \
-         etcd.",
+         voter stops or is gone. Set it on all members; the largest value counts. If not set: with --address, the value of the \
+         last start or 3; otherwise every member votes, as in etcd.",
     ),
     flag("max-learners", U32, "1", "Maximum number of learner members in the cluster."),
     flag(

@@ -3,14 +3,13 @@
 use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 
 use dqlited_etcd::server::Serves;
 use dqlited_raft::Node;
 
-use super::listeners::Bound;
 use crate::config::Config;
+use crate::output::Output;
 use crate::version;
 
 /// The name of the program if the first argument is missing.
@@ -18,12 +17,20 @@ const NAME: &str = "dqlited";
 /// The default of `dqlited status --endpoints`.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 
-/// Makes the text.
-pub fn text(config: &Config, node: &Node, bound: &Bound) -> String {
+/// Prints the greeting. Errors are ignored: a closed stdout must not stop the member.
+pub fn print(config: &Config, node: &Node, urls: &[(Serves, String)], output: Output) {
     let ids = Ids { member: node.member_id().0, cluster: node.cluster_id() };
     let called = std::env::args_os().next().unwrap_or_else(|| NAME.into());
     let program = program(Path::new(&called), &std::env::var_os("PATH").unwrap_or_default());
-    lines(config, &ids, &bound.urls, &program)
+    let json = serde_json::json!({
+        "name": config.name,
+        "member_id": format!("{:x}", ids.member),
+        "cluster_id": format!("{:x}", ids.cluster),
+        "version": version::OWN,
+        "listen_urls": Vec::from_iter(urls.iter().map(|(_, url)| url)),
+        "data_dir": config.data_dir,
+    });
+    let _ = output.print(&json, &lines(config, &ids, urls, &program));
 }
 
 /// What to type in a shell to run this program: its name if PATH finds it, otherwise the path with which it
@@ -63,6 +70,9 @@ fn lines(config: &Config, ids: &Ids, urls: &[(Serves, String)], program: &str) -
         };
         let _ = writeln!(text, "  {what:<8} {url}");
     }
+    if let Some(address) = &config.address {
+        let _ = writeln!(text, "  members  {}", address.peer_url());
+    }
     let _ = writeln!(text, "  {:<8} {}", "data", config.data_dir.display());
     let mut lines = Vec::new();
     if let Some(endpoint) = first(urls, &[Serves::Clients, Serves::Grpc]) {
@@ -70,7 +80,9 @@ fn lines(config: &Config, ids: &Ids, urls: &[(Serves, String)], program: &str) -
         lines.push(format!("etcdctl --endpoints={endpoint}{tls} put hello world"));
         lines.push(format!("etcdctl --endpoints={endpoint}{tls} get hello"));
     }
-    if let Some(endpoint) = first(urls, &[Serves::Clients, Serves::Http]) {
+    if config.address.is_some() {
+        lines.extend([format!("{program} status"), format!("{program} add-node")]);
+    } else if let Some(endpoint) = first(urls, &[Serves::Clients, Serves::Http]) {
         let tls = tls_flags(config, &endpoint);
         let endpoints =
             if endpoint == DEFAULT_ENDPOINT { String::new() } else { format!(" --endpoints={endpoint}") };
@@ -99,12 +111,6 @@ fn tls_flags(config: &Config, endpoint: &str) -> &'static str {
 /// Replaces the address for all interfaces by loopback, to which this machine can connect.
 fn reachable(url: &str) -> String {
     url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://[::1]:")
-}
-
-/// Prints to stdout. Errors are ignored: a closed stdout must not stop the member.
-pub fn print(text: &str) {
-    let mut out = std::io::stdout();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
 #[cfg(test)]

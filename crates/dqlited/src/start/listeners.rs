@@ -1,20 +1,17 @@
 //! Binds the listeners before anything else starts, because a port in use is the most common mistake.
 
-use std::fs::{self, Permissions};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dqlited_etcd::server::{Endpoint, Serves, Socket};
 use rustls::ServerConfig;
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::Config;
 use crate::failure::Failure;
+use crate::unix_socket::{self, SocketFile};
 use crate::urls::{Address, Url};
 
 /// Connections that can wait to be accepted. kube-apiserver opens more than a hundred at once.
@@ -29,19 +26,18 @@ pub struct Bound {
 }
 
 impl Bound {
+    fn loopback_listener(&self, port: u16) -> Option<&TcpListener> {
+        self.endpoints.iter().find_map(|endpoint| match &endpoint.socket {
+            Socket::Tcp(listener) if listener.local_addr().ok()? == (Ipv4Addr::LOCALHOST, port).into() => {
+                Some(listener)
+            }
+            _ => None,
+        })
+    }
+
     /// The endpoints for the services, and the socket files to keep until the member stops.
     pub fn into_endpoints(self) -> (Vec<Endpoint>, Vec<SocketFile>) {
         (self.endpoints, self.socket_files)
-    }
-}
-
-/// The file of a Unix socket. Dropping this removes it.
-pub struct SocketFile(PathBuf);
-
-impl Drop for SocketFile {
-    fn drop(&mut self) {
-        // Fails only if it is already gone.
-        let _ = fs::remove_file(&self.0);
     }
 }
 
@@ -68,17 +64,20 @@ pub async fn bind(config: &Config, tls: Option<Arc<ServerConfig>>) -> Result<Bou
             let (socket, shown) = match &url.address {
                 Address::Tcp(host, port) => {
                     let failure = |error| tcp_failure(&setting, url, &error, &ports);
-                    let listener = bind_tcp(host, *port).map_err(failure)?;
+                    let beside = bound
+                        .loopback_listener(*port)
+                        .filter(|_| config.address.is_some() && url.is_unspecified());
+                    let listener = bind_tcp(host, *port, beside).map_err(failure)?;
                     let address = listener.local_addr().map_err(failure)?;
                     ports.push(BoundPort { setting: format!("{setting}={url}"), address });
                     let scheme = if url.is_secure { "https" } else { "http" };
                     (Socket::Tcp(listener), format!("{scheme}://{address}"))
                 }
                 Address::Unix(path) => {
-                    let listener = bind_unix(path).map_err(|error| {
+                    let (listener, file) = unix_socket::bind(path).map_err(|error| {
                         Failure::new(format!("{setting}: cannot listen on \"{url}\": {error}"))
                     })?;
-                    bound.socket_files.push(SocketFile(path.clone()));
+                    bound.socket_files.push(file);
                     (Socket::Unix(listener), url.to_string())
                 }
             };
@@ -94,7 +93,7 @@ pub fn bind_peer(config: &Config, url: &Url) -> Result<TcpListener, Failure> {
     let setting = config.label("listen-peer-urls");
     match &url.address {
         Address::Tcp(host, port) => {
-            bind_tcp(host, *port).map_err(|error| tcp_failure(&setting, url, &error, &[]))
+            bind_tcp(host, *port, None).map_err(|error| tcp_failure(&setting, url, &error, &[]))
         }
         Address::Unix(_) => Err(Failure::usage(format!(
             "{setting}: \"{url}\" is a Unix socket, expected http:// or https://"
@@ -110,10 +109,16 @@ fn address_of(host: &str) -> io::Result<IpAddr> {
     }
 }
 
-fn bind_tcp(host: &str, port: u16) -> io::Result<TcpListener> {
+/// `beside`: a listener of this process on the same port, which keeps the connections to its own address. It was bound
+/// without sharing, so a second member on this port is still refused.
+fn bind_tcp(host: &str, port: u16, beside: Option<&TcpListener>) -> io::Result<TcpListener> {
     let address = address_of(host)?;
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
+    if let Some(other) = beside {
+        rustix::net::sockopt::set_socket_reuseport(other, true)?;
+        socket.set_reuseport(true)?;
+    }
     socket.bind(SocketAddr::new(address, port))?;
     socket.listen(BACKLOG)
 }
@@ -147,23 +152,4 @@ fn tcp_failure(setting: &str, url: &Url, error: &io::Error, ports: &[BoundPort])
 fn overlap(one: IpAddr, other: IpAddr) -> bool {
     let covers = |all: IpAddr, one: IpAddr| all.is_unspecified() && (all.is_ipv6() || one.is_ipv4());
     one == other || covers(one, other) || covers(other, one)
-}
-
-/// Binds a Unix socket. Like etcd, replaces a socket file that a crashed process has left, but neither a
-/// socket in use nor a file of another kind.
-fn bind_unix(path: &Path) -> Result<UnixListener, String> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) if !metadata.file_type().is_socket() => {
-            return Err("a file exists there that is not a socket".into());
-        }
-        Ok(_) if UnixStream::connect(path).is_ok() => {
-            return Err("another process uses the socket".into());
-        }
-        Ok(_) => fs::remove_file(path).map_err(|error| format!("cannot remove the old socket: {error}"))?,
-        Err(_) => {}
-    }
-    let listener = UnixListener::bind(path).map_err(|error| error.to_string())?;
-    // Anyone who can open the socket can read and change all data.
-    fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(|error| error.to_string())?;
-    Ok(listener)
 }

@@ -33,6 +33,7 @@ pub fn node(config: &Config) -> NodeOptions {
         is_cluster_token_given: config.is_cluster_token_given,
         site: config.cluster.site.clone(),
         voters_max: config.cluster.voters_max,
+        public_key: Vec::new(),
         snapshot_count: config.snapshot_count,
         unsafe_no_fsync: config.unsafe_no_fsync,
         commit_interval: COMMIT_INTERVAL,

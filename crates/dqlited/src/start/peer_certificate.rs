@@ -10,7 +10,11 @@ pub(super) fn read(certificate: Option<&CertificateDer<'_>>) -> PeerCertificate 
     let Some(certificate) = certificate.and_then(|der| Certificate::parse(der).ok()) else {
         return PeerCertificate::default();
     };
-    PeerCertificate { hosts: certificate.hosts(), is_for_servers: certificate.allows(Purpose::Server) }
+    PeerCertificate {
+        hosts: certificate.hosts(),
+        is_for_servers: certificate.allows(Purpose::Server),
+        public_key: certificate.public_key().to_vec(),
+    }
 }
 
 #[cfg(test)]

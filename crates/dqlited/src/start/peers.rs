@@ -1,4 +1,4 @@
-//! Peer connections over TCP and TLS: accepts those of other members and connects to theirs.
+//! Peer connections over TCP and TLS: binds the peer port, and connects to those of other members.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -8,30 +8,27 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use dqlited_etcd::server::{ConnectionLimit, Place, Refusals, source_of, tls_failure};
-use dqlited_raft::environment::{AcceptedPeer, PeerAddress, PeerError, PeerNetwork, PeerPlace, PeerStream};
+use dqlited_etcd::server::{ConnectionLimit, Refusals, tls_failure};
+use dqlited_raft::environment::{AcceptedPeer, PeerAddress, PeerError, PeerNetwork, PeerStream};
 use futures::future::BoxFuture;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{Mutex, mpsc};
+use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::admin::Admin;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::start::{listeners, peer_certificate};
+use crate::start::listeners;
+use crate::start::peer_port::PeerPort;
 use crate::tls;
+use crate::tls::pinned::{self, Expected, MEMBER_PROTOCOL};
 use crate::urls::{self, Address, Url};
 
 /// Accepted connections that can wait until the member serves them.
 const WAITING_MAX: usize = 64;
-/// How long a connecting peer may take for its TLS handshake, or for its first bytes.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two reads of a connection whose first bytes are still incomplete.
-const PEEK_PAUSE: Duration = Duration::from_millis(5);
-/// Pause after a failed accept. If file descriptors have run out, the next accept would fail too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Members retry many times a second. The same warning is logged at most once per interval.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -51,9 +48,18 @@ impl Warnings {
     }
 }
 
+/// How this member checks the members to which it connects.
+#[derive(Clone)]
+enum Connector {
+    /// By their host names, and the CA that the user has brought.
+    ByName(TlsConnector),
+    /// By their registered keys.
+    ByKey(pinned::Connector),
+}
+
 /// The network between members.
 pub struct TcpNetwork {
-    connector: Option<TlsConnector>,
+    connector: Option<Connector>,
     local_address: Option<IpAddr>,
     warnings: Warnings,
     incoming: Mutex<mpsc::Receiver<AcceptedPeer>>,
@@ -61,10 +67,17 @@ pub struct TcpNetwork {
 
 impl TcpNetwork {
     /// Binds the peer listeners.
-    pub fn bind(config: &Config, connections_max: usize) -> Result<TcpNetwork, Failure> {
-        let files = config.cluster.tls.as_ref();
-        let acceptor = files.map(tls::server).transpose()?.map(TlsAcceptor::from);
-        let connector = files.map(tls::peer_client).transpose()?.map(TlsConnector::from);
+    pub fn bind(config: &Config, admin: &Arc<Admin>, connections_max: usize) -> Result<TcpNetwork, Failure> {
+        let (acceptor, connector) = match (&admin.own, &config.cluster.tls) {
+            (Some(own), _) => {
+                Some((pinned::acceptor(own), Connector::ByKey(pinned::Connector::new(own, MEMBER_PROTOCOL))))
+            }
+            (None, Some(files)) => {
+                Some((tls::server(files)?.into(), Connector::ByName(tls::peer_client(files)?.into())))
+            }
+            (None, None) => None,
+        }
+        .unzip();
         let (accepted, incoming) = mpsc::channel(WAITING_MAX);
         let refusals = Refusals::of("peer");
         let limit = ConnectionLimit::new("peers", connections_max);
@@ -72,117 +85,16 @@ impl TcpNetwork {
         for url in &config.cluster.listen_peer {
             let listener = listeners::bind_peer(config, url)?;
             let acceptor = acceptor.clone().filter(|_| url.is_secure);
-            tokio::spawn(accept(listener, acceptor, accepted.clone(), refusals.clone(), limit.clone()));
+            let port = PeerPort {
+                acceptor,
+                accepted: accepted.clone(),
+                refusals: refusals.clone(),
+                admin: admin.clone(),
+            };
+            tokio::spawn(port.accept(listener, limit.clone()));
         }
         let (local_address, warnings) = (config.cluster.local_address, Warnings::default());
         Ok(TcpNetwork { connector, local_address, warnings, incoming: Mutex::new(incoming) })
-    }
-}
-
-/// The place of a connection on the peer port. Somebody who only connects to it must not keep members out, so the
-/// connection may be closed for another one until its caller has proven to be a member.
-struct PlaceOfPeer {
-    place: Place,
-    from: SocketAddr,
-    refusals: Refusals,
-}
-
-impl PeerPlace for PlaceOfPeer {
-    fn keep(&self) -> bool {
-        self.place.call().is_ok()
-    }
-
-    fn refused(&self, reason: &str) {
-        self.refusals.log(Some(self.from), reason);
-    }
-
-    fn must_end(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.place.must_end())
-    }
-
-    fn must_close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.place.must_close())
-    }
-}
-
-async fn accept(
-    listener: TcpListener,
-    acceptor: Option<TlsAcceptor>,
-    accepted: mpsc::Sender<AcceptedPeer>,
-    refusals: Refusals,
-    limit: Arc<ConnectionLimit>,
-) {
-    loop {
-        let (stream, from) = tokio::select! {
-            () = accepted.closed() => return,
-            connection = listener.accept() => match connection {
-                Ok(connection) => connection,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept peer connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            },
-        };
-        let (acceptor, accepted, refusals) = (acceptor.clone(), accepted.clone(), refusals.clone());
-        let place = limit.admit(source_of(from.ip())).await;
-        // In a task of its own, so that a slow handshake does not delay other connections.
-        tokio::spawn(async move {
-            let handshake = tokio::select! {
-                done = handshake(stream, acceptor) => done,
-                // Logged with its port's limit.
-                () = place.must_close() => return,
-            };
-            match handshake {
-                // Sending fails only when the member stops.
-                Ok(peer) => {
-                    let place: Arc<dyn PeerPlace> = Arc::new(PlaceOfPeer { place, from, refusals });
-                    drop(accepted.send(AcceptedPeer { place: Some(place), ..peer }).await);
-                }
-                Err(reason) => refusals.log(Some(from), &reason),
-            }
-        });
-    }
-}
-
-async fn handshake(stream: TcpStream, acceptor: Option<TlsAcceptor>) -> Result<AcceptedPeer, String> {
-    stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    let Some(acceptor) = acceptor else { return plain(stream).await };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => {
-            let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let certificate = Some(peer_certificate::read(presented));
-            Ok(AcceptedPeer { certificate, ..stream.into() })
-        }
-        Ok(Err(error)) => Err(tls_failure::describe(&error)),
-        Err(_elapsed) => Err(format!("no TLS handshake within {HANDSHAKE_TIMEOUT:?}")),
-    }
-}
-
-/// Checks that a connection without TLS begins like HTTP/2, so that a client of another protocol is reported.
-async fn plain(stream: TcpStream) -> Result<AcceptedPeer, String> {
-    /// The first bytes of each HTTP/2 connection.
-    const PREFACE: &[u8] = b"PRI * HTTP/2.0";
-    let mut first = [0; PREFACE.len()];
-    let reading = async {
-        loop {
-            let len = stream.peek(&mut first).await.map_err(|error| error.to_string())?;
-            if len == 0 {
-                return Err("closed before any data was sent".to_string());
-            }
-            if first[..len] != PREFACE[..len] {
-                return Err("not an HTTP/2 connection".to_string());
-            }
-            if len == PREFACE.len() {
-                return Ok(());
-            }
-            // `peek` returns immediately while some bytes are there, even if they are the same as before.
-            tokio::time::sleep(PEEK_PAUSE).await;
-        }
-    };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, reading).await {
-        Ok(read) => read.map(|()| stream.into()),
-        Err(_elapsed) => Err(format!("no HTTP/2 preface within {HANDSHAKE_TIMEOUT:?}")),
     }
 }
 
@@ -218,7 +130,8 @@ async fn connect_from(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStr
 async fn connect(
     from: Option<IpAddr>,
     url: &Url,
-    connector: Option<TlsConnector>,
+    public_key: &[u8],
+    connector: Option<Connector>,
     warnings: &Warnings,
     within: Duration,
 ) -> Result<Box<dyn PeerStream>, String> {
@@ -230,12 +143,20 @@ async fn connect(
     let addresses: Vec<SocketAddr> = lookup_host((host.as_str(), *port)).await.map_err(failure)?.collect();
     let stream = connect_one(from, &addresses, within).await.map_err(failure)?;
     stream.set_nodelay(true).map_err(failure)?;
-    if !url.is_secure {
+    // In a cluster with its own CA, no URL in the member list turns TLS off.
+    if !url.is_secure && !matches!(connector, Some(Connector::ByKey(_))) {
         return Ok(Box::new(stream));
     }
     let connector = connector.ok_or_else(|| format!("{url}: this member has no --peer-cert-file"))?;
     let name = ServerName::try_from(host.clone()).map_err(|error| format!("{url}: {error}"))?;
-    match connector.connect(name, stream).await {
+    let connected = match connector {
+        Connector::ByName(connector) => connector.connect(name, stream).await,
+        Connector::ByKey(connector) if public_key.is_empty() => {
+            connector.connect(stream, Expected::OwnAuthority).await
+        }
+        Connector::ByKey(connector) => connector.connect(stream, Expected::Key(public_key)).await,
+    };
+    match connected {
         Ok(stream) => Ok(Box::new(ClientStream { stream, url: url.to_string(), warnings: warnings.clone() })),
         Err(error) => {
             let reason = format!("{url}: {}", tls_failure::describe(&error));
@@ -323,7 +244,7 @@ impl PeerNetwork for TcpNetwork {
                     let attempt = match urls::list(text).map(|mut urls| urls.pop()) {
                         Ok(Some(url)) => tokio::time::timeout(
                             each,
-                            connect(from, &url, connector.clone(), &warnings, each),
+                            connect(from, &url, &to.public_key, connector.clone(), &warnings, each),
                         )
                         .await
                         .unwrap_or_else(|_elapsed| Err(format!("{url}: no answer within {each:?}"))),

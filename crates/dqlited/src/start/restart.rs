@@ -1,4 +1,4 @@
-//! Restarts the program inside its process, with the same arguments and environment, so that a supervisor
+//! Restarts the program inside its process, with the same settings, so that a supervisor
 //! sees no exit.
 
 use std::env;
@@ -13,9 +13,8 @@ const ITSELF: &str = "/proc/self/exe";
 
 /// Returns only if the operating system refuses. The restart closes all files, sockets and locks of this
 /// process.
-pub fn restart() -> Failure {
-    let mut arguments = env::args_os();
-    let called = arguments.next();
+pub fn restart(arguments: Vec<String>) -> Failure {
+    let called = env::args_os().next();
     let program = env::current_exe().ok().filter(|program| program.exists());
     let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from(ITSELF)));
     if let Some(called) = called {

@@ -2,6 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use crate::output::{columns, plain};
+
 /// Formats a value of the status for the table.
 type Show = fn(&Value) -> String;
 
@@ -36,18 +38,7 @@ pub fn render(members: &[(String, Map<String, Value>)]) -> String {
         }
         rows.push(row(title, members, |(_, answer)| show(answer, field, as_text)));
     }
-    let columns = members.len() + 1;
-    let widths: Vec<usize> = (0..columns)
-        .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default())
-        .collect();
-    let mut text = String::new();
-    for row in rows {
-        let cells: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        text.push_str(cells.join("  ").trim_end());
-        text.push('\n');
-    }
-    text
+    columns(&rows)
 }
 
 type Member = (String, Map<String, Value>);
@@ -60,19 +51,12 @@ fn show(answer: &Map<String, Value>, field: &str, as_text: Show) -> String {
     answer.get(field).map_or_else(|| "-".to_string(), as_text)
 }
 
-fn plain(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "-".into(),
-        other => other.to_string(),
-    }
-}
-
 fn leader(value: &Value) -> String {
     if value.is_null() { "none".into() } else { plain(value) }
 }
 
-fn bytes(value: &Value) -> String {
+/// A size in a unit that keeps the number short.
+pub fn bytes(value: &Value) -> String {
     let Some(bytes) = value.as_u64() else {
         return plain(value);
     };
@@ -86,7 +70,8 @@ fn bytes(value: &Value) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{shown:.1} {}", UNITS[unit]) }
 }
 
-fn uptime(value: &Value) -> String {
+/// Seconds in at most two units.
+pub fn uptime(value: &Value) -> String {
     let Some(seconds) = value.as_f64().filter(|seconds| *seconds >= 0.0) else {
         return plain(value);
     };

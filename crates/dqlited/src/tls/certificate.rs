@@ -102,8 +102,14 @@ impl Certificate {
             .is_ok_and(|key| key.subject_public_key.raw_bytes() == self.public_key())
     }
 
-    fn public_key(&self) -> &[u8] {
+    /// Its public key, without the name of the algorithm.
+    pub fn public_key(&self) -> &[u8] {
         self.0.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes()
+    }
+
+    /// The name of its issuer, as in RFC 4514.
+    pub fn issuer(&self) -> String {
+        self.0.tbs_certificate.issuer.to_string()
     }
 
     /// Whether this certificate names the other one as its issuer.

@@ -65,7 +65,7 @@ impl Trust {
     }
 
     /// Checks the chain from `last` to a trusted certificate, and returns `last` in a form that webpki can read.
-    fn check(
+    pub(super) fn check(
         &self,
         last: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],

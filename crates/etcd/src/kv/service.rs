@@ -32,7 +32,9 @@ pub struct KvService {
 impl KvService {
     /// The service of a running member.
     pub fn new(context: Context, quota: Arc<Quota>, budget: Arc<MemoryBudget>) -> KvService {
-        let slow = Arc::new(SlowLog::new(context.options.warning_apply_duration));
+        let node = context.node.clone();
+        let round_trip = move || node.quorum_round_trip().unwrap_or_default();
+        let slow = Arc::new(SlowLog::new(context.options.warning_apply_duration).with_round_trip(round_trip));
         KvService { context, quota, budget, slow }
     }
 

@@ -12,6 +12,7 @@ use prometheus::{GaugeVec, Histogram, IntCounter, IntCounterVec, Opts, Registry}
 
 use super::grpc::GrpcMetrics;
 use super::maker::{Maker, durations, handling};
+use super::peers::PeerMetrics;
 use super::services::{HealthMetrics, LeaseMetrics, MaintenanceMetrics, WatchMetrics};
 use super::status_gauges::StatusGauges;
 use super::storage::{DiskMetrics, KeyMetrics};
@@ -29,6 +30,7 @@ pub struct Metrics {
     pub maintenance: MaintenanceMetrics,
     pub watches: WatchMetrics,
     pub leases: LeaseMetrics,
+    pub peers: PeerMetrics,
     /// Failed streams of clients, by `Type` and `API`.
     stream_failures: IntCounterVec,
     pub(super) disk: DiskMetrics,
@@ -73,6 +75,7 @@ impl Metrics {
             maintenance: MaintenanceMetrics::new(&make),
             watches: WatchMetrics::new(&make),
             leases: LeaseMetrics::new(&make),
+            peers: PeerMetrics::new(&make),
             stream_failures: make.counters(
                 "etcd_network_server_stream_failures_total",
                 "The total number of stream failures from the local server.",

@@ -4,6 +4,7 @@ mod collectors;
 mod grpc;
 mod maker;
 mod observe;
+mod peers;
 mod scrape;
 mod services;
 pub mod slow_log;

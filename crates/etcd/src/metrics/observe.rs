@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dqlited_raft::environment::Observer;
-use dqlited_raft::{ApplyListener, Node};
+use dqlited_raft::{ApplyListener, MemberId, Node};
 use dqlited_store::command::RangeQuery;
 use dqlited_store::response::{OpResponse, TxnResponse};
 use dqlited_store::{Applied, EventKind, Interest, LogId, Response, Revision};
@@ -135,6 +135,10 @@ impl Observer for Metrics {
 
     fn snapshot_received(&self, bytes: u64) {
         self.disk.snapshot_bytes_received.inc_by(bytes);
+    }
+
+    fn peer_probed(&self, member: MemberId, round_trip: Duration) {
+        self.peers.probed(member, round_trip);
     }
 
     fn store_committed(&self, took: Duration) {

@@ -1,5 +1,5 @@
 //! Logs requests that take longer than `--warning-apply-duration`, with their keys and the time of each
-//! stage.
+//! stage. The time that the distance between the members explains does not count.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -8,8 +8,10 @@ use bytes::Bytes;
 use dqlited_raft::{ReadTimes, WriteTimes};
 use tracing::warn;
 
-/// Limit of log lines, so that a member that is slow for all clients is not slowed down further by its log.
-const LINES_PER_SECOND: u64 = 10;
+/// Limit of log lines. Further slow requests are folded into a count in the next line.
+const LINES_PER_MINUTE: u64 = 10;
+/// Round trips to the quorum that a request may take. A read may wait for the round of an earlier one first.
+const ROUND_TRIPS_ALLOWED: u32 = 2;
 /// Keys are cut to this length.
 const KEY_BYTES_SHOWN: usize = 128;
 
@@ -62,7 +64,6 @@ fn add(stage: &mut Option<Duration>, time: Duration) {
 
 /// A running request. It ends when this is dropped: after an answer, after an error, or because the client
 /// has gone.
-#[derive(Debug)]
 pub struct SlowRequest<'a> {
     log: &'a SlowLog,
     request: &'static str,
@@ -135,18 +136,21 @@ impl Drop for SlowRequest<'_> {
         let took = self.stages.started.elapsed();
         let own = took.saturating_sub(self.stages.send.unwrap_or_default());
         if own > self.log.limit && self.log.limit > Duration::ZERO {
-            self.log.log(self, took);
+            let round_trip = (self.log.quorum_round_trip)();
+            if own - self.log.limit > ROUND_TRIPS_ALLOWED * round_trip {
+                self.log.log(self, took, round_trip);
+            }
         }
     }
 }
 
 /// The log of slow requests.
-#[derive(Debug)]
 pub struct SlowLog {
     limit: Duration,
+    quorum_round_trip: Box<dyn Fn() -> Duration + Send + Sync>,
     origin: Instant,
-    /// The current second since `origin`, and in the last 8 bits the number of lines logged in it.
-    second_and_lines: AtomicU64,
+    /// The current minute since `origin`, and in the last 8 bits the number of lines logged in it.
+    minute_and_lines: AtomicU64,
     suppressed: AtomicU64,
     /// Number of slow requests since the start.
     count: AtomicU64,
@@ -157,11 +161,17 @@ impl SlowLog {
     pub fn new(limit: Duration) -> SlowLog {
         SlowLog {
             limit,
+            quorum_round_trip: Box::new(|| Duration::ZERO),
             origin: Instant::now(),
-            second_and_lines: AtomicU64::new(0),
+            minute_and_lines: AtomicU64::new(0),
             suppressed: AtomicU64::new(0),
             count: AtomicU64::new(0),
         }
+    }
+
+    /// Allows for the present round trip to the quorum, on top of the limit.
+    pub fn with_round_trip(self, round_trip: impl Fn() -> Duration + Send + Sync + 'static) -> SlowLog {
+        SlowLog { quorum_round_trip: Box::new(round_trip), ..self }
     }
 
     /// Number of slow requests since the start.
@@ -177,9 +187,9 @@ impl SlowLog {
     }
 
     #[cold]
-    fn log(&self, slow: &SlowRequest<'_>, took: Duration) {
+    fn log(&self, slow: &SlowRequest<'_>, took: Duration, round_trip: Duration) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        if !self.may_log(self.origin.elapsed().as_secs()) {
+        if !self.may_log(self.origin.elapsed().as_secs() / 60) {
             self.suppressed.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -191,6 +201,7 @@ impl SlowLog {
             key = %shown(&slow.key),
             range_end = %shown(&slow.range_end),
             took_ms = ms(took),
+            quorum_round_trip_ms = ms(round_trip),
             barrier_ms = stages.barrier.map(ms),
             queue_ms = stages.queue.map(ms),
             log_ms = stages.log.map(ms),
@@ -205,13 +216,13 @@ impl SlowLog {
         );
     }
 
-    fn may_log(&self, second: u64) -> bool {
-        let held = self.second_and_lines.load(Ordering::Relaxed);
-        let lines = if held >> 8 == second { held & 0xff } else { 0 };
-        lines < LINES_PER_SECOND
+    fn may_log(&self, minute: u64) -> bool {
+        let held = self.minute_and_lines.load(Ordering::Relaxed);
+        let lines = if held >> 8 == minute { held & 0xff } else { 0 };
+        lines < LINES_PER_MINUTE
             && self
-                .second_and_lines
-                .compare_exchange(held, second << 8 | (lines + 1), Ordering::Relaxed, Ordering::Relaxed)
+                .minute_and_lines
+                .compare_exchange(held, minute << 8 | (lines + 1), Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
     }
 }
@@ -230,10 +241,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_of_log_lines_per_second_is_limited() {
+    fn the_number_of_log_lines_per_minute_is_limited() {
         let log = SlowLog::new(Duration::from_millis(100));
         let lines = (0..100).filter(|_| log.may_log(3)).count();
-        assert_eq!(lines as u64, LINES_PER_SECOND);
+        assert_eq!(lines as u64, LINES_PER_MINUTE);
         assert!(log.may_log(4));
     }
 
@@ -251,6 +262,15 @@ mod tests {
         let mut slow = log.begin("Range");
         slow.stages.started -= Duration::from_secs(7200);
         drop(slow);
+        assert_eq!(log.count(), 1);
+    }
+
+    #[test]
+    fn the_distance_to_the_quorum_makes_no_slow_request() {
+        let log = SlowLog::new(Duration::from_secs(10)).with_round_trip(|| Duration::from_secs(20));
+        drop(request_at(&log, Instant::now() - Duration::from_secs(30)));
+        assert_eq!(log.count(), 0);
+        drop(request_at(&log, Instant::now() - Duration::from_secs(51)));
         assert_eq!(log.count(), 1);
     }
 

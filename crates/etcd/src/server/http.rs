@@ -74,6 +74,7 @@ fn versions() -> serde_json::Value {
 fn metrics_text(services: &Services) -> Answer {
     copy_counts(&services.parts);
     let node = &services.context.node;
+    services.parts.metrics.peers.fill_in(node.member_id(), &node.peers());
     let text = services.parts.metrics.render(&node.status(), &node.counters(), services.parts.quota.size());
     let mut answer = Response::new(Full::from(text));
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE));

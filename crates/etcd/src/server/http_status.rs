@@ -2,20 +2,34 @@
 
 use std::time::{Duration, Instant};
 
-use dqlited_store::MemberId;
+use dqlited_raft::{MemberOverview, Node, Site};
+use dqlited_store::AlarmKind;
 use dqlited_store::read::{MemberRecord, ReadError};
+use dqlited_store::response::AlarmRecord;
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::http_message::{self, Answer, plain};
 use super::services::Services;
-use crate::version;
+use crate::{Parts, version};
 
-/// How long the leader may take to say whom it reaches. The rest of the answer does not need it.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for reading the member's own store.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member that the leader has not heard for this long counts as unreachable. Heartbeats come ten times a second.
+const SILENT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn answer(services: &Services) -> Answer {
-    let node = &services.context.node;
+    match status_document(&services.context.node, &services.parts).await {
+        Ok(status) => http_message::json(&status),
+        Err(error) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+    }
+}
+
+/// The status as a JSON object (docs/etcd-api.md). It needs no quorum.
+///
+/// # Errors
+/// Why the store cannot be read.
+pub async fn status_document(node: &Node, parts: &Parts) -> Result<Value, String> {
     let now = node.status();
     let mut answer = json!({
         "member_id": now.member_id.to_string(),
@@ -24,22 +38,19 @@ pub(super) async fn answer(services: &Services) -> Answer {
         "etcd_version": version::ETCD,
         "term": now.term,
         "leader": now.leader.map(|leader| leader.to_string()),
-        "uptime_seconds": services.parts.started.elapsed().as_secs(),
+        "uptime_seconds": parts.started.elapsed().as_secs(),
     });
-    if let Some(fault) = &services.store_fault {
+    if let Some(fault) = &now.store_fault {
         answer["store_fault"] = fault.to_string().into();
-        return http_message::json(&answer);
+        return Ok(answer);
     }
     let read = node
-        .brief_read(node.local_barrier(), services.context.deadline(), |view| {
-            Ok::<_, ReadError>((view.database_size()?, view.members()?))
+        .brief_read(node.local_barrier(), Instant::now() + READ_TIMEOUT, |view| {
+            Ok::<_, ReadError>((view.database_size()?, view.members()?, view.alarms()?))
         })
         .await;
-    let (size, records) = match read {
-        Ok(Ok(read)) => read,
-        Ok(Err(error)) => return plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-        Err(error) => return plain(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-    };
+    let (size, records, alarms) =
+        read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let own = records.iter().find(|record| record.id == now.member_id);
     let details = json!({
         "name": own.map_or("", |own| &own.name),
@@ -52,7 +63,8 @@ pub(super) async fn answer(services: &Services) -> Answer {
         "durable_index": now.durable_index,
         "db_size_bytes": size.total_bytes,
         "db_in_use_bytes": size.in_use_bytes,
-        "members": members(services, &records).await,
+        "chooses_voters": node.chooses_voters(),
+        "members": members(node, &records, &alarms).await,
     });
     for (name, value) in details.as_object().into_iter().flatten() {
         answer[name] = value.clone();
@@ -62,13 +74,12 @@ pub(super) async fn answer(services: &Services) -> Answer {
     } else if now.damaged_pages > 0 {
         answer["store_fault"] = format!("{} damaged pages", now.damaged_pages).into();
     }
-    http_message::json(&answer)
+    Ok(answer)
 }
 
-/// All members. What only the leader knows is `null` if it does not answer.
-async fn members(services: &Services, records: &[MemberRecord]) -> Vec<Value> {
-    let node = &services.context.node;
-    let contacts = node.contacts(Instant::now() + LEADER_TIMEOUT).await.unwrap_or_default();
+/// All members. Values that only the leader or the member itself knows are `null` if it does not answer.
+async fn members(node: &Node, records: &[MemberRecord], alarms: &[AlarmRecord]) -> Vec<Value> {
+    let overview = node.overview(records.to_vec(), Instant::now() + node.election_timeout()).await;
     let (leader, voters) = (node.status().leader, node.voters());
     let role = |record: &MemberRecord| match record.id {
         id if Some(id) == leader => "leader",
@@ -77,19 +88,49 @@ async fn members(services: &Services, records: &[MemberRecord]) -> Vec<Value> {
         _ if record.boot == 0 => "not started",
         _ => "stand-by",
     };
-    let member = |record: &MemberRecord| {
-        let contact = contacts.get(&record.id);
+    let member = |MemberOverview { record, site, contact, silent, description }: &MemberOverview| {
+        let description = description.as_ref();
+        // A new leader has not heard anybody yet, so the probes know better how long a member is gone.
+        let is_heard = contact.map(|contact| {
+            contact.silent < SILENT_MAX && (contact.round_trip.is_some() || description.is_some())
+        });
+        let is_reachable = is_heard.unwrap_or(description.is_some());
+        let silent = contact.map(|contact| contact.silent).max(silent.filter(|_| is_heard != Some(true)));
         json!({
-            "member_id": MemberId::to_string(&record.id),
+            "member_id": record.id.to_string(),
             "name": record.name,
-            "site": record.site,
+            "site": site_name(site, records),
+            "is_site_inferred": record.site.is_empty(),
             "peer_urls": record.peer_urls,
+            "client_urls": record.client_urls,
             "role": role(record),
             "is_voter": voters.contains(&record.id),
-            "silent_seconds": contact.map(|contact| contact.silent.as_secs_f64()),
+            "is_reachable": is_reachable,
+            "silent_seconds": silent.map(|silent| silent.as_secs_f64()),
             "round_trip_ms": contact.and_then(|contact| contact.round_trip).map(|time| time.as_secs_f64() * 1e3),
-            "lag": contact.map(|contact| contact.lag),
+            "lag": contact.filter(|_| is_reachable).map(|contact| contact.lag),
+            "version": description.map(|member| &member.version),
+            "db_size_bytes": description.map(|member| member.database_bytes),
+            "certificate_expires": description.map(|member| member.certificate_expires).filter(|time| *time > 0),
+            "alarms": alarm_names(record, alarms),
         })
     };
-    records.iter().map(member).collect()
+    overview.iter().map(member).collect()
+}
+
+/// A site without a name is called after one of its members. `--site` allows no spaces, so the names never clash.
+fn site_name(site: &Site, records: &[MemberRecord]) -> String {
+    match site {
+        Site::Named(name) => name.clone(),
+        Site::Of(id) => match records.iter().find(|record| record.id == *id && !record.name.is_empty()) {
+            Some(record) => format!("site of {}", record.name),
+            None => format!("site of {id}"),
+        },
+    }
+}
+
+/// The alarms about a member, and those about the whole cluster.
+fn alarm_names(record: &MemberRecord, alarms: &[AlarmRecord]) -> Vec<&'static str> {
+    let raised = alarms.iter().filter(|alarm| [0, record.id.0].contains(&alarm.member));
+    raised.map(|alarm| if alarm.is(AlarmKind::NoSpace) { "NOSPACE" } else { "CORRUPT" }).collect()
 }

@@ -18,6 +18,7 @@ pub mod tls_failure;
 
 pub use connection_limit::{ConnectionLimit, Place};
 pub use endpoint::{Endpoint, Serves, Socket};
+pub use http_status::status_document;
 pub use places::{PortFull, source_of};
 pub use refusals::Refusals;
 pub use serve::serve;

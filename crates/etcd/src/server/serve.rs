@@ -83,10 +83,15 @@ async fn accept_loop(
 ) {
     let builder = Arc::new(connection::builder(&services.context));
     let mut connections = JoinSet::new();
+    let mut trust_revoked = services.parts.trust_revoked.subscribe();
     loop {
         let accepted = tokio::select! {
             accepted = endpoint.socket.accept() => accepted,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+            Ok(()) = trust_revoked.changed(), if endpoint.tls.is_some() => {
+                connections.abort_all();
+                continue;
+            }
             _ = stop.wait_for(|stop| *stop) => break,
         };
         let (stream, source) = match accepted {

@@ -118,6 +118,8 @@ fn refusals_of_the_store_have_etcds_codes_and_texts() {
         PeerUrlExists: FailedPrecondition "etcdserver: Peer URLs already exists",
         NotALearner: FailedPrecondition "etcdserver: can only promote a learner member",
         LastVoter: Unknown "etcdserver: re-configuration failed due to not enough started members",
+        NameExists: FailedPrecondition "etcdserver: member name already exists",
+        CredentialsChanged: FailedPrecondition "etcdserver: the credentials have changed",
         MemberRemoved: Unavailable "etcdserver: server stopped",
         TooManyChanges: InvalidArgument "etcdserver: more than 4194304 changes in one revision",
         EmptyKey: InvalidArgument "etcdserver: key is not provided",

@@ -377,6 +377,7 @@ impl<E: Executor, L: OwnLog> ApplyLoop<E, L> {
                             | Kind::RemoveMember(_)
                             | Kind::UpdateMember(_)
                             | Kind::PromoteMember(_)
+                            | Kind::EnrolMember(_)
                     );
                 }
                 _ => {}

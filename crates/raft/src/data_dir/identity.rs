@@ -71,6 +71,9 @@ pub(crate) struct KnownMember {
     /// Empty if it is not known.
     #[prost(string, tag = "3")]
     pub incarnation: String,
+    /// Empty unless the cluster has its own CA.
+    #[prost(bytes = "vec", tag = "4")]
+    pub public_key: Vec<u8>,
 }
 
 /// Reads the file. `None` if there is none.

@@ -14,6 +14,7 @@
 
 pub(crate) mod error;
 pub(crate) mod identity;
+pub mod program_files;
 pub(crate) mod store_fault;
 #[cfg(test)]
 mod tests;
@@ -368,7 +369,10 @@ fn open_folder(disks: &dyn Disks, path: &Path, data_dir: &Path) -> Result<Arc<dy
 fn refuse_foreign(files: &dyn Disk, data_dir: &Path) -> Result<(), DataDirError> {
     let fault = |source| DataDirError::of_file(data_dir, "list it", source, data_dir);
     let names = files.list().map_err(fault)?;
-    match names.into_iter().find(|name| !IN_EMPTY_DIRECTORY.contains(&name.as_str())) {
+    match names
+        .into_iter()
+        .find(|name| !IN_EMPTY_DIRECTORY.contains(&name.as_str()) && !program_files::contains(name))
+    {
         None => Ok(()),
         Some(found) => Err(DataDirError::Foreign { path: data_dir.to_owned(), found }),
     }

@@ -53,7 +53,8 @@ impl Campaign<'_> {
         let mut granted = vec![own];
         let mut unanswered = self.quorum.voters();
         unanswered.remove(&own);
-        let mut deadline = Instant::now() + timers.election_timeout();
+        let farthest = unanswered.iter().filter_map(|member| peers.round_trip(own, *member)).max();
+        let mut deadline = Instant::now() + timers.pre_vote_timeout(farthest.unwrap_or_default());
         let mut is_cut_short = false;
         while let Ok(Some((member, is_granted))) = tokio::time::timeout_at(deadline, answers.next()).await {
             unanswered.remove(&member);

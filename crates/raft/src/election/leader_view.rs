@@ -79,6 +79,11 @@ impl LeaderView {
         self.publish(&inner);
     }
 
+    /// Whether this boot is registered, so that the member may propose.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.lock().is_registered
+    }
+
     /// Sets whether leadership is being transferred.
     pub(crate) fn set_transferring(&self, is_transferring: bool) {
         let mut inner = self.lock();

@@ -179,11 +179,12 @@ impl Pacemaker {
         }
         let last = elections.consensus.last_log_id();
         let has_started = Campaign { elections, quorum, last, silent_leader }.run().await?;
-        tracing::info!(
-            term = seen.vote.leader_id.term,
-            voted = has_started,
-            "election timeout, pre-vote finished"
-        );
+        // Without a quorum this happens several times a second, so it is logged less and less often.
+        let attempt = self.failed_elections + 1;
+        if has_started || attempt.is_power_of_two() {
+            let term = seen.vote.leader_id.term;
+            tracing::info!(term, voted = has_started, attempt, "election timeout, pre-vote finished");
+        }
         // After a vote for itself, the member waits for another election timeout. If the others did not grant
         // the pre-vote, they may soon, because they have just noticed the silence. A random pause keeps two
         // candidates apart. It is never longer than the election timeout, so that a healed partition is

@@ -69,10 +69,16 @@ impl Timers {
         TRANSFER_RETRY_MIN.max(self.timing.election_timeout / 4)
     }
 
-    /// Whether an election can finish in time with this round trip. The pre-vote and the vote each take one,
-    /// and a leader must hear the answer to its last heartbeat before it assumes that it has lost contact.
+    /// Time limit for a pre-vote, given the round trip to the farthest member. It allows for new connections, whose
+    /// handshakes take two more round trips.
+    pub(crate) fn pre_vote_timeout(&self, round_trip: Duration) -> Duration {
+        (4 * round_trip).clamp(self.timing.election_timeout, self.call_timeout())
+    }
+
+    /// Whether a new leader hears the answer to its first heartbeat before it assumes that it has lost contact. Opening
+    /// the stream takes one round trip and the heartbeat another. The rest is a margin.
     fn allow(&self, round_trip: Duration) -> bool {
-        2 * round_trip + self.timing.heartbeat_interval < self.timing.election_timeout
+        2 * round_trip + self.timing.heartbeat_interval / 2 < self.timing.election_timeout
     }
 
     /// Logs a warning if the election timeout is too short for the round trip to this member, and returns
@@ -106,8 +112,8 @@ mod tests {
     #[test]
     fn the_timeout_is_too_short_if_an_election_takes_longer() {
         let ms = Duration::from_millis;
-        assert!(timers(100, 1000).allow(ms(300)));
-        assert!(!timers(100, 1000).allow(ms(450)));
+        assert!(Timers::new(Timing::default()).allow(ms(305)));
+        assert!(!timers(100, 1000).allow(ms(480)));
         assert!(!timers(10, 50).allow(ms(25)));
     }
 
@@ -119,10 +125,10 @@ mod tests {
         tracing::subscriber::with_default(log.finish(), || {
             let timers = timers(100, 1000);
             assert!(!timers.warn_if_too_short(MemberId(2), Duration::from_millis(300)));
-            assert!(timers.warn_if_too_short(MemberId(3), Duration::from_millis(450)));
+            assert!(timers.warn_if_too_short(MemberId(3), Duration::from_millis(480)));
         });
         let logged = std::fs::read_to_string(file.path()).unwrap();
         assert_eq!(logged.lines().count(), 1, "{logged}");
-        assert!(logged.contains("round_trip_ms=450 election_timeout_ms=1000"), "{logged}");
+        assert!(logged.contains("round_trip_ms=480 election_timeout_ms=1000"), "{logged}");
     }
 }

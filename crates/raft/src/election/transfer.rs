@@ -132,7 +132,7 @@ impl Elections {
     }
 
     /// The next leader, if one is reachable and close enough. Without a requested member: the one that was
-    /// asked least often, and of those the one that lags least.
+    /// asked least often, and of those the one that lags least and is nearest.
     fn successor(
         &self,
         contact: &QuorumContact,
@@ -152,7 +152,10 @@ impl Elections {
             Some(Successor { member, last, has_all: matched == last, lag })
         });
         let close = candidates.filter(|successor| successor.lag <= LAG_MAX);
-        close.min_by_key(|successor| (asked.get(&successor.member).copied(), successor.lag))
+        close.min_by_key(|successor| {
+            let round_trip = contact.of_member(successor.member, now).1;
+            (asked.get(&successor.member).copied(), successor.lag, round_trip)
+        })
     }
 
     /// Finds a successor if this member leads others, because it is about to stop. It continues to serve

@@ -20,13 +20,12 @@ pub(crate) mod worker;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlited_store::Checkpoint;
+use dqlited_store::{Checkpoint, MemberId};
 
+pub use crate::protocol::member::PeerAddress;
 pub use disks::{DirectoryLock, Disks, LockError, NewFolders, SystemDisks};
 pub(crate) use disks::{IDENTITY_FILE, LOCK_FILE};
-pub use network::{
-    AcceptedPeer, NoPeers, PeerAddress, PeerCertificate, PeerError, PeerNetwork, PeerPlace, PeerStream,
-};
+pub use network::{AcceptedPeer, NoPeers, PeerCertificate, PeerError, PeerNetwork, PeerPlace, PeerStream};
 
 /// The clock. Waiting uses tokio's timers: if those are paused, the clock must return the same time
 /// (`tokio::time::Instant::now().into_std()`).
@@ -107,6 +106,8 @@ pub trait Observer: Send + Sync + 'static {
     fn snapshot_sent(&self, _bytes: u64) {}
     /// Bytes of a snapshot have arrived from a leader.
     fn snapshot_received(&self, _bytes: u64) {}
+    /// Another member has answered a probe.
+    fn peer_probed(&self, _member: MemberId, _round_trip: Duration) {}
 }
 
 /// Ignores all durations.

@@ -7,19 +7,23 @@ use dqlited_store::MemberId;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::protocol::member::PeerAddress;
+
 /// A connection: bytes in both directions, in order and unchanged. Dropping it closes both sides.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
 /// What the certificate of a connecting peer says. The network has already checked that a trusted CA has
-/// signed it.
+/// signed it, unless members are recognised by their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCertificate {
     /// The DNS names and IP addresses that it names (subject alternative name).
     pub hosts: Vec<String>,
     /// Whether it is valid for servers: its extended key usage has `serverAuth`, or there is none.
     pub is_for_servers: bool,
+    /// Its public key. The caller has proven that it has the private one.
+    pub public_key: Vec<u8>,
 }
 
 /// The place of an accepted connection among all connections to this member.
@@ -53,15 +57,6 @@ impl<T: PeerStream + 'static> From<T> for AcceptedPeer {
     fn from(stream: T) -> AcceptedPeer {
         AcceptedPeer { stream: Box::new(stream), certificate: None, place: None }
     }
-}
-
-/// The address of a member.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerAddress {
-    /// The member's id.
-    pub member: MemberId,
-    /// The peer URLs that it advertises, at least one. Host names are resolved for each connection.
-    pub urls: Vec<String>,
 }
 
 /// Opens and accepts the connections between members.

@@ -33,7 +33,7 @@ impl Members {
         let member =
             check_join(&request, &records, &current.membership).map_err(Status::failed_precondition)?;
         if !has_certificate {
-            let address = PeerAddress { member, urls: request.peer_urls.clone() };
+            let address = PeerAddress { member, urls: request.peer_urls.clone(), public_key: Vec::new() };
             self.peers.confirm_join(address, request.secret).await.map_err(Status::unavailable)?;
         }
 
@@ -52,6 +52,7 @@ impl Members {
             member: record.id.0,
             incarnation: incarnation(record.id),
             peer_urls: record.peer_urls.clone(),
+            public_key: record.public_key.clone().into(),
         });
         Ok(JoinResponse {
             cluster_id: self.peers.local().cluster_id,
@@ -82,6 +83,11 @@ fn check_join(
         return Err(format!("no member was added with the peer URLs {urls}; add it first (member add)"));
     };
     let member = record.id;
+    if record.public_key != request.public_key {
+        return Err(
+            "the cluster does not know this machine's key: use `dqlited add-node` and `dqlited join`".into(),
+        );
+    }
     let mut others = records.iter().filter(|other| other.id != member && !other.name.is_empty());
     if let Some(other) = others.find(|other| other.name == request.name) {
         return Err(format!(

@@ -137,7 +137,7 @@ impl Bootstrap {
                 .map(|(member, incarnation)| Founder {
                     member: member.0,
                     incarnation: incarnation.clone(),
-                    peer_urls: Vec::new(),
+                    ..Founder::default()
                 })
                 .collect(),
             is_founded: inner.is_finished,
@@ -263,7 +263,7 @@ pub(crate) async fn record(context: &Context, mut data_dir: DataDir) -> Result<D
     let founders = context.options.founders().into_iter().map(|(member, founder)| KnownMember {
         member: member.0,
         peer_urls: founder.peer_urls,
-        incarnation: String::new(),
+        ..KnownMember::default()
     });
     let (disks, founders) = (context.environment.disks.clone(), founders.collect());
     let recording = move || data_dir.record_bootstrap(&*disks, founders).map(|()| data_dir);

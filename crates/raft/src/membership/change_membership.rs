@@ -19,8 +19,6 @@ use crate::consensus::raft::{CHANGE_TIMEOUT, CurrentMembership};
 use crate::data_dir::identity::KnownMember;
 use crate::membership::members::Members;
 use crate::membership::plan::{Change, Desired, next_change};
-use crate::membership::roles::Site;
-use crate::protocol::member::Boot;
 use crate::protocol::quorum::Quorum;
 use crate::read::error::ReadFailure;
 use crate::read::reads::Barrier;
@@ -30,6 +28,8 @@ use crate::transport::access::Exclusion;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a leader that chooses the voters checks who answers.
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// `--voters` of a cluster that grows by `dqlited join`.
+const VOTERS_DEFAULT: u32 = 3;
 /// How long a removed member continues, so that its last callers get their answers.
 const LAST_ANSWERS: Duration = Duration::from_millis(200);
 
@@ -70,17 +70,16 @@ impl Members {
     async fn read_records(&self, barrier: LogId) -> Result<Desired, ReadFailure> {
         let (records, removed) = self.reads.member_records(Barrier(barrier)).await?;
         for record in &records {
-            self.peers.set_urls(record.id, &record.peer_urls);
-            let boot = Boot { number: record.boot, nonce: record.boot_nonce };
-            self.peers.set_registered_boot(record.id, &record.incarnation, boot);
+            self.peers.set_record(record);
             self.presence().note_boot(record.id, record.boot);
         }
         self.peers.set_removed(&removed);
         let own = records.iter().find(|record| record.id == self.context.member);
         self.is_learner.store(own.is_some_and(|own| own.is_learner), Ordering::Relaxed);
         let recorded = records.iter().map(|record| record.id).collect();
-        let sites = records.iter().map(|record| (record.id, Site::new(&record.site, record.id))).collect();
+        let sites = records.iter().map(|record| (record.id, record.site.clone())).collect();
         let voters_max = records.iter().map(|record| record.voters_max).max().unwrap_or_default();
+        let voters_max = if voters_max == 0 && self.peers.uses_keys { VOTERS_DEFAULT } else { voters_max };
         self.voters_max.store(voters_max, Ordering::Relaxed);
         // A member gets no vote before it has registered a boot. From then on, its data directory notices a
         // lost log.

@@ -66,6 +66,7 @@ pub(crate) async fn join(
         member: member.member,
         peer_urls: member.peer_urls,
         incarnation: member.incarnation,
+        public_key: member.public_key.into(),
     });
     let members = members.collect();
     let recording = move || {
@@ -88,6 +89,7 @@ async fn ask_all(
         .map(|member| PeerAddress {
             member: ids::member_id(&member.peer_urls, &options.cluster_token),
             urls: member.peer_urls.clone(),
+            public_key: Vec::new(),
         })
         .collect();
     if others.is_empty() {
@@ -99,6 +101,7 @@ async fn ask_all(
         incarnation: incarnation.to_string(),
         name: options.name.clone(),
         secret: environment.random.next().max(1),
+        ..JoinRequest::default()
     };
     let _confirmation = JoinConfirmation::start(environment.network.clone(), request.secret);
     let started = Instant::now();

@@ -1,13 +1,14 @@
 //! What this member knows about the others when it starts: from its flags, its data directory and the store.
 
 use dqlited_log::{Log, LogError};
+use dqlited_store::read::MemberRecord;
 use dqlited_store::{LogId, MemberId};
 
 use crate::data_dir::DataDir;
 use crate::data_dir::store_fault::StoreFault;
 use crate::environment::context::Context;
 use crate::protocol::entry;
-use crate::protocol::member::Boot;
+use crate::protocol::member::PeerAddress;
 use crate::protocol::types::StoredMembership;
 use crate::read::error::ReadFailure;
 use crate::read::reads::{Barrier, Reads};
@@ -23,6 +24,18 @@ pub enum KnownMembersError {
     /// This member was removed from the cluster.
     #[error("{}", Exclusion::Removed)]
     Removed,
+    /// This member has a key, but the other members do not use keys.
+    #[error(
+        "--address cannot be used in a cluster that was formed with etcd's flags: start without it, and change addresses \
+         with `etcdctl member update`"
+    )]
+    NoAuthority,
+    /// This member lacks its registered key.
+    #[error(
+        "the cluster knows this member by a key that this start does not have: start it with --address and its own \
+         tls/member.key, or remove it (`dqlited remove-node`) and join again with an empty data directory"
+    )]
+    OtherKey,
     /// The records cannot be read.
     #[error("the members' records: {0}")]
     Read(#[from] ReadFailure),
@@ -53,7 +66,7 @@ pub(crate) async fn load(
     }
     let recorded = fault.map(|fault| fault.members.as_slice()).unwrap_or_default();
     for known in data_dir.founders().iter().chain(data_dir.joined()).chain(recorded) {
-        peers.set_urls(MemberId(known.member), &known.peer_urls);
+        peers.set_address(MemberId(known.member), &known.peer_urls, &known.public_key);
     }
     // While the store is being replaced, openraft may not know the membership.
     let members = match (recorded, data_dir.joined()) {
@@ -70,15 +83,12 @@ pub(crate) async fn load(
         Some(_) => Default::default(),
         None => reads.member_records(Barrier::default()).await?,
     };
-    for record in records {
-        peers.set_urls(record.id, &record.peer_urls);
-        let boot = Boot { number: record.boot, nonce: record.boot_nonce };
-        peers.set_registered_boot(record.id, &record.incarnation, boot);
-    }
+    check_own_key(context, &records)?;
+    records.iter().for_each(|record| peers.set_record(record));
     let (log, after, threads) =
         (log.clone(), reads.visibility.watermarks().applied, context.environment.threads);
-    for (member, urls) in threads.run(move || urls_in_log(&log, after)).await? {
-        peers.set_urls(member, &urls);
+    for address in threads.run(move || addresses_in_log(&log, after)).await? {
+        peers.set_address(address.member, &address.urls, &address.public_key);
     }
     let is_voter = membership.voter_ids().any(|id| id == context.member.0);
     if removed.contains(&context.member) && !is_voter {
@@ -87,15 +97,29 @@ pub(crate) async fn load(
     Ok(())
 }
 
+/// Only a member without others may get a key, or another one.
+fn check_own_key(context: &Context, records: &[MemberRecord]) -> Result<(), KnownMembersError> {
+    match records.iter().find(|record| record.id == context.member) {
+        Some(own) if records.len() > 1 && own.public_key != context.options.public_key => {
+            Err(if own.public_key.is_empty() {
+                KnownMembersError::NoAuthority
+            } else {
+                KnownMembersError::OtherKey
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The peer URLs in the entries that are not applied yet. These entries may need the vote of a member that
 /// only they name.
-fn urls_in_log(log: &Log, applied: LogId) -> Result<Vec<(MemberId, Vec<String>)>, LogError> {
+fn addresses_in_log(log: &Log, applied: LogId) -> Result<Vec<PeerAddress>, LogError> {
     let mut found = Vec::new();
     let mut next = applied.index + 1;
     loop {
         let entries = log.read(next, u64::MAX, READ_BYTES)?;
         let Some(last) = entries.last() else { return Ok(found) };
         next = last.id.index + 1;
-        found.extend(entries.iter().filter_map(|entry| entry::member_urls(&entry.payload)));
+        found.extend(entries.iter().filter_map(|entry| entry::member_address(&entry.payload)));
     }
 }

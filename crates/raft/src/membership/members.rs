@@ -2,7 +2,7 @@
 //! openraft's membership accordingly where this member leads.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -19,8 +19,9 @@ use crate::election::elections::Elections;
 use crate::environment::context::Context;
 use crate::membership::plan::Desired;
 use crate::membership::presence::Presence;
-use crate::membership::roles::{Candidate, Site, choose_voters};
-use crate::membership::{change_membership, standing};
+use crate::membership::roles::{Candidate, choose_voters};
+use crate::membership::sites::{Site, infer_sites};
+use crate::membership::{change_membership, probes, standing};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::types::{RaftLogId, log_id};
 use crate::read::reads::Reads;
@@ -45,7 +46,9 @@ pub(crate) struct Members {
     pub(super) changed: Arc<Notify>,
     pub(super) is_learner: AtomicBool,
     /// How many members may vote at most; 0 if every promoted one votes.
-    pub(super) voters_max: AtomicU32,
+    pub(crate) voters_max: AtomicU32,
+    /// When this member's certificate expires, in seconds since 1970; 0 if it has none.
+    pub(crate) certificate_expires: AtomicU64,
     /// The membership that the records demand.
     desired: Mutex<Arc<Desired>>,
     presence: Mutex<Presence>,
@@ -75,6 +78,7 @@ impl Members {
             changed: applier.members_changed.clone(),
             is_learner: AtomicBool::new(false),
             voters_max: AtomicU32::new(0),
+            certificate_expires: AtomicU64::new(0),
             desired: Mutex::default(),
             presence: Mutex::default(),
             leaving: Mutex::new(None),
@@ -86,6 +90,7 @@ impl Members {
             tasks.spawn(change_membership::run(Arc::downgrade(&members), members.changed.clone()));
         }
         tasks.spawn(standing::run(Arc::downgrade(&members)));
+        tasks.spawn(probes::run(context.clone(), members.peers.clone()));
         drop(tasks);
         members
     }
@@ -125,13 +130,14 @@ impl Members {
         let answers = |member: MemberId| {
             member == own || contact.as_ref().is_some_and(|contact| contact.has_answer_of(member, now))
         };
+        let sites = infer_sites(&desired.sites, |one, other| self.peers.round_trip(one, other));
         let candidates: Vec<Candidate> = {
             let mut presence = self.presence();
             let term = self.elections.view().term();
             presence.note(term, desired.voters.iter().map(|member| (*member, answers(*member))), now);
             let candidate = |member: &MemberId| Candidate {
                 id: *member,
-                site: desired.sites.get(member).cloned().unwrap_or(Site::Of(*member)),
+                site: sites.get(member).cloned().unwrap_or(Site::Of(*member)),
                 is_present: presence.is_present(*member, now),
                 is_ready: answers(*member)
                     && !presence.is_stopping(*member)

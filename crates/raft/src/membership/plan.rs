@@ -5,7 +5,6 @@ use std::fmt;
 
 use dqlited_store::MemberId;
 
-use crate::membership::roles::Site;
 use crate::protocol::types::Membership;
 
 /// The membership that the records demand.
@@ -19,8 +18,8 @@ pub(super) struct Desired {
     pub recorded: BTreeSet<MemberId>,
     /// How many members may vote at most, if the cluster chooses among them; 0 if all `voters` vote.
     pub voters_max: usize,
-    /// The sites of the members.
-    pub sites: BTreeMap<MemberId, Site>,
+    /// `--site` of each member; empty if it was not given.
+    pub sites: BTreeMap<MemberId, String>,
 }
 
 /// One change towards the desired membership.

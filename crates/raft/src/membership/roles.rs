@@ -7,24 +7,10 @@ use std::collections::BTreeSet;
 
 use dqlited_store::MemberId;
 
+use crate::membership::sites::Site;
+
 /// Members among which the voters are chosen. The number of choices grows with it: 16 members have 4368 choices of five.
 const CONSIDERED_MAX: usize = 16;
-
-/// Members that fail together.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Site {
-    /// The site that `--site` names.
-    Named(String),
-    /// A member without a site is one of its own.
-    Of(MemberId),
-}
-
-impl Site {
-    /// The site in a member's record.
-    pub fn new(name: &str, member: MemberId) -> Site {
-        if name.is_empty() { Site::Of(member) } else { Site::Named(name.to_string()) }
-    }
-}
 
 /// A member as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,11 +73,11 @@ pub(crate) fn choose_voters(
     (chosen != *voters).then_some(chosen)
 }
 
-/// How many of `count` members may vote. With a single voter of two, a write would be acknowledged from one disk.
+/// How many of `count` members may vote. With a single voter of several, a write would be acknowledged from one disk.
 fn sizes(count: usize, voters_max: usize) -> Vec<usize> {
     match count {
-        2 => vec![2],
-        _ => (1..=count.min(voters_max)).filter(|size| size % 2 == 1).collect(),
+        0..=2 => vec![count],
+        _ => (3..=count.min(voters_max)).filter(|size| size % 2 == 1).collect(),
     }
 }
 

@@ -23,6 +23,9 @@ use crate::transport::server::Connection;
 const OPEN_METHODS: [&str; 2] = ["/dqlited.peer.Peer/Meet", CONFIRM_CALL];
 /// A joining member calls this without a passport, since it is no member yet. A member may forward the call.
 const JOIN: &str = "/dqlited.peer.Peer/Join";
+/// These calls arrive whatever the state of an election is, so a muted leader must not take them for contact.
+const BACKGROUND_METHODS: [&str; 3] =
+    ["/dqlited.peer.Peer/Probe", "/dqlited.peer.Peer/Describe", "/dqlited.peer.Peer/Announce"];
 
 /// The peer service behind the check of its callers.
 #[derive(Clone)]
@@ -63,6 +66,10 @@ impl GuardedService {
             }
             Ok(caller) => {
                 drop(checking);
+                connection.traffic.get_or_init(|| self.handler.peers.traffic(caller.0));
+                if !BACKGROUND_METHODS.contains(&request.uri().path()) {
+                    self.handler.peers.note_call(caller.0);
+                }
                 request.extensions_mut().insert(caller);
                 self.for_members.call(request).await
             }
@@ -71,7 +78,9 @@ impl GuardedService {
                 // Before the check ends: otherwise the connection would end because of what this call has sent.
                 drop(open);
                 drop(checking);
-                Ok(refusal.into_http())
+                // The refusal concerns the member that has forwarded the join. The new member should ask again.
+                let is_join = request.uri().path() == JOIN;
+                Ok(if is_join { Status::unavailable(refusal.message()) } else { refusal }.into_http())
             }
         }
     }

@@ -21,6 +21,7 @@ use crate::environment::context::Context;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::check_change::{MemberChange, Objection};
 use crate::membership::members::Members;
+use crate::membership::probes;
 use crate::peer_service::guard::GuardedService;
 use crate::peer_service::{append, heartbeat, propose, snapshot};
 use crate::protocol::message::{
@@ -67,7 +68,7 @@ pub(crate) struct PeerService {
 
 /// Answers the calls of other members. During bootstrap, it only answers other founders.
 pub(super) struct Handler {
-    peers: Arc<Peers>,
+    pub peers: Arc<Peers>,
     bootstrap: Option<Bootstrap>,
     state: Mutex<State>,
     query_handler: Mutex<Option<Arc<dyn LeaderQueryHandler>>>,
@@ -189,20 +190,25 @@ impl Peer for Handler {
                 member: member.0,
                 incarnation,
                 peer_urls: self.peers.urls(member),
+                public_key: self.peers.public_key(member).into(),
             })
             .collect();
         Ok(Response::new(BootstrapResponse { known, is_founded: true }))
     }
 
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+    async fn join(&self, mut request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let components = self.components()?;
         // A member that does not lead forwards the request to the leader, once. The forwarded one comes from a
         // member, which has checked the certificate.
         let is_forwarded = proven_caller(&request).is_some();
         let has_certificate = certificate_of(&request).is_some();
         if let Some(certificate) = certificate_of(&request).filter(|_| !is_forwarded) {
-            certificate::check(&certificate, &request.get_ref().peer_urls)
-                .map_err(|reason| Status::failed_precondition(reason.to_string()))?;
+            if self.peers.uses_keys {
+                request.get_mut().public_key = certificate.public_key.clone().into();
+            } else {
+                certificate::check(&certificate, &request.get_ref().peer_urls)
+                    .map_err(|reason| Status::failed_precondition(reason.to_string()))?;
+            }
         }
         if components.elections.leads() || is_forwarded {
             return components.members.admit(request.into_inner(), has_certificate).await.map(Response::new);
@@ -245,6 +251,28 @@ impl Peer for Handler {
         let (components, _, ContactsRequest {}) = self.check(request)?;
         let contacts = components.members.answer_contacts();
         contacts.map(Response::new).ok_or_else(|| Status::unavailable("this member does not lead"))
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        self.check(request)?;
+        Ok(Response::new(probes::answer(&self.peers)))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<DescribeRequest>,
+    ) -> Result<Response<DescribeResponse>, Status> {
+        let (components, ..) = self.check(request)?;
+        Ok(Response::new(components.members.describe().await))
+    }
+
+    async fn announce(
+        &self,
+        request: Request<AnnounceRequest>,
+    ) -> Result<Response<AnnounceResponse>, Status> {
+        let caller = self.peers.check(request.metadata())?;
+        let (components, _, request) = self.check(request)?;
+        components.members.answer_announcement(&caller, request).await.map(Response::new)
     }
 
     async fn confirm_call(

@@ -12,6 +12,7 @@ use dqlited_store::{Command, EntryBody, LogId, MemberId, ProposalId, decode_comm
 use openraft::EntryPayload;
 use prost::Message;
 
+use crate::protocol::member::PeerAddress;
 use crate::protocol::types::{
     EncodedCommand, Incarnation, Membership, StoredMembership, TypeConfig, raft_log_id,
 };
@@ -117,18 +118,20 @@ pub(crate) fn noop_in_place_of(entry: &Bytes) -> Bytes {
 
 /// The peer URLs that an entry gives to a member, if it does. Cheap for all other entries. The URLs of a
 /// start only count for a founder, whose URLs are known from its flags.
-pub(crate) fn member_urls(entry: &Bytes) -> Option<(MemberId, Vec<String>)> {
+pub(crate) fn member_address(entry: &Bytes) -> Option<PeerAddress> {
     /// The first byte of these commands: their tag in [`Command`], as a message.
-    const TAGS: [u8; 2] = [10 << 3 | 2, 12 << 3 | 2];
+    const TAGS: [u8; 3] = [10 << 3 | 2, 12 << 3 | 2, 14 << 3 | 2];
     if entry.get(1) != Some(&KIND_COMMAND) || !TAGS.contains(entry.get(COMMAND_HEADER_BYTES)?) {
         return None;
     }
     let EntryBody::Command(_, command) = decode_body(entry.clone()).ok()? else { return None };
-    match command.kind? {
-        Kind::AddMember(add) => Some((MemberId(add.member), add.peer_urls)),
-        Kind::UpdateMember(update) => Some((MemberId(update.member), update.peer_urls)),
-        _ => None,
-    }
+    let (member, urls, public_key) = match command.kind? {
+        Kind::AddMember(add) => (add.member, add.peer_urls, Vec::new()),
+        Kind::UpdateMember(update) => (update.member, update.peer_urls, Vec::new()),
+        Kind::EnrolMember(enrol) => (enrol.member, enrol.peer_urls, enrol.public_key),
+        _ => return None,
+    };
+    Some(PeerAddress { member: MemberId(member), urls, public_key })
 }
 
 /// For a planted bug: another command than the one that was proposed.
@@ -323,21 +326,25 @@ mod tests {
 
     #[test]
     fn the_peer_urls_of_a_member_are_found_in_every_entry_that_sets_them() {
-        use dqlited_store::command::{AddMember, RemoveMember, UpdateMember};
+        use dqlited_store::command::{AddMember, EnrolMember, RemoveMember, UpdateMember};
         let urls = vec!["http://a:2380".to_string()];
         let (member, peer_urls) = (7, urls.clone());
         for (kind, found) in [
             (Kind::RegisterMember(RegisterMember { member, peer_urls, ..Default::default() }), false),
             (Kind::AddMember(AddMember { member, peer_urls: urls.clone(), is_learner: true }), true),
             (Kind::UpdateMember(UpdateMember { member, peer_urls: urls.clone() }), true),
+            (Kind::EnrolMember(EnrolMember { member, peer_urls: urls.clone(), ..Default::default() }), true),
             (Kind::RemoveMember(RemoveMember { member }), false),
             (Kind::Noop(Noop {}), false),
         ] {
             let entry = encode_command(&Command { kind: Some(kind) }).unwrap().freeze();
-            assert_eq!(member_urls(&entry), found.then(|| (MemberId(member), urls.clone())));
+            assert_eq!(
+                member_address(&entry).map(|address| (address.member, address.urls)),
+                found.then(|| (MemberId(member), urls.clone()))
+            );
         }
-        assert_eq!(member_urls(&encode_command(&Command { kind: None }).unwrap().freeze()), None);
-        assert_eq!(member_urls(&Bytes::from_static(&[FORMAT, KIND_BLANK])), None);
+        assert_eq!(member_address(&encode_command(&Command { kind: None }).unwrap().freeze()), None);
+        assert_eq!(member_address(&Bytes::from_static(&[FORMAT, KIND_BLANK])), None);
     }
 
     #[test]

@@ -53,3 +53,14 @@ pub(crate) struct LocalMember {
     pub incarnation: String,
     pub boots: Boots,
 }
+
+/// The address of a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerAddress {
+    /// The member's id.
+    pub member: MemberId,
+    /// The peer URLs that it advertises, at least one. Host names are resolved for each connection.
+    pub urls: Vec<String>,
+    /// The key that must answer there. Empty if the member has no registered key.
+    pub public_key: Vec<u8>,
+}

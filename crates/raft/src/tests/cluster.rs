@@ -241,8 +241,11 @@ impl Cluster {
     ) -> impl Future<Output = Result<(Node, Arc<Recorder>), StartError>> + use<> {
         let member = member_id(&own.peer_urls, "etcd-cluster");
         let (pipes, given) = (self.pipes.clone(), self.environment.clone());
-        let certificate =
-            PeerCertificate { hosts: vec!["other.example".into(), own.name.clone()], is_for_servers: true };
+        let certificate = PeerCertificate {
+            hosts: vec!["other.example".into(), own.name.clone()],
+            is_for_servers: true,
+            public_key: Vec::new(),
+        };
         let certificate = Some(certificate).filter(|_| self.has_tls);
         let environment = move || {
             let network = MemberNetwork::open(member, pipes.clone(), certificate.clone());

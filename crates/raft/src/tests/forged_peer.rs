@@ -55,7 +55,7 @@ impl ForgedPeer {
         let mut passport = self.passport.clone();
         change(&mut passport);
         let urls = self.called.parts.context.options.peer_urls.clone();
-        let address = PeerAddress { member: self.called.member_id(), urls };
+        let address = PeerAddress { member: self.called.member_id(), urls, public_key: Vec::new() };
         let channel = channel(self.network.clone() as Arc<dyn PeerNetwork>, address, Duration::from_secs(5));
         PeerClient::with_interceptor(channel, PassportInterceptor::new(&passport))
     }
@@ -169,14 +169,15 @@ async fn with_tls_a_certificate_for_clients_proves_no_member() {
     let cluster = Cluster::start_with_tls().await;
     let hosts = (1..=3).map(|n| format!("n{n}")).collect();
     // As that of kube-apiserver. This one even names the members.
-    let certificate = PeerCertificate { hosts, is_for_servers: false };
+    let certificate = PeerCertificate { hosts, is_for_servers: false, public_key: Vec::new() };
     attack_all(cluster, Some(certificate), "the certificate is for clients only").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_tls_the_certificate_of_another_server_proves_no_member() {
     let cluster = Cluster::start_with_tls().await;
-    let certificate = PeerCertificate { hosts: vec!["stranger".to_string()], is_for_servers: true };
+    let certificate =
+        PeerCertificate { hosts: vec!["stranger".to_string()], is_for_servers: true, public_key: Vec::new() };
     attack_all(cluster, Some(certificate), "the certificate names stranger, but must name n").await;
 }
 
@@ -217,5 +218,19 @@ async fn a_caller_that_is_no_member_cannot_send_much() {
     let query = LeaderQueryRequest { query: vec![0; 64 << 20].into() };
     client.ask(query).await.unwrap_err();
     put(&called, "k", "v").await;
+    cluster.stop().await;
+}
+
+/// Seed 7419 of the simulation: another member answers at the URL of the leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_that_is_forwarded_to_the_wrong_member_may_be_repeated() {
+    let cluster = Cluster::start().await;
+    let called = cluster.nodes.values().next().unwrap().clone();
+    let forwarder =
+        ForgedPeer::new(cluster.stranger(STRANGER, None), &called, &cluster.others(called.member_id())[0]);
+    let refusal =
+        forwarder.client(|passport| passport.to = 99).join(JoinRequest::default()).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::Unavailable, "{refusal}");
+    assert!(refusal.message().contains("the call is for member 63"), "{refusal}");
     cluster.stop().await;
 }

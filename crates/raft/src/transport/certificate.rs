@@ -17,6 +17,8 @@ pub(crate) enum Unproven {
     ClientOnly,
     #[error("the certificate names {}, but must name {}", list(found), list(expected))]
     OtherHost { found: Vec<String>, expected: Vec<String> },
+    #[error("the certificate does not have the key that is registered for this member")]
+    OtherKey,
 }
 
 fn list(hosts: &[String]) -> String {
@@ -36,6 +38,16 @@ pub(crate) fn check(certificate: &PeerCertificate, peer_urls: &[String]) -> Resu
         return Ok(());
     }
     Err(Unproven::OtherHost { found: certificate.hosts.clone(), expected })
+}
+
+/// Checks that a certificate has a member's registered key. In a cluster with its own CA, names prove nothing: every
+/// machine that has ever been a member can sign them.
+pub(crate) fn check_key(certificate: &PeerCertificate, registered: &[u8]) -> Result<(), Unproven> {
+    if !registered.is_empty() && certificate.public_key == registered {
+        Ok(())
+    } else {
+        Err(Unproven::OtherKey)
+    }
 }
 
 fn host(url: &str) -> Option<String> {
@@ -62,7 +74,7 @@ mod tests {
     fn check_names(names: &[&str], urls: &[&str]) -> Result<(), Unproven> {
         let hosts = names.iter().map(|name| name.to_string()).collect();
         let urls: Vec<String> = urls.iter().map(|url| url.to_string()).collect();
-        check(&PeerCertificate { hosts, is_for_servers: true }, &urls)
+        check(&PeerCertificate { hosts, is_for_servers: true, public_key: Vec::new() }, &urls)
     }
 
     #[test]
@@ -100,7 +112,11 @@ mod tests {
 
     #[test]
     fn a_certificate_for_clients_proves_no_member() {
-        let certificate = PeerCertificate { hosts: vec!["a.example".to_string()], is_for_servers: false };
+        let certificate = PeerCertificate {
+            hosts: vec!["a.example".to_string()],
+            is_for_servers: false,
+            public_key: Vec::new(),
+        };
         assert_eq!(check(&certificate, &["https://a.example:2380".to_string()]), Err(Unproven::ClientOnly));
     }
 }

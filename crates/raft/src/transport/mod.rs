@@ -6,5 +6,7 @@ pub(crate) mod join_confirmation;
 pub(crate) mod passport;
 pub(crate) mod peers;
 pub(crate) mod proof;
+pub(crate) mod reachability;
 pub(crate) mod receive_limit;
 pub(crate) mod server;
+pub(crate) mod traffic;

@@ -1,12 +1,14 @@
 //! Connections to the other members, and what is known about each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use dqlited_proto::peer::peer_client::PeerClient;
 use dqlited_proto::peer::{self, Passport};
 use dqlited_store::MemberId;
+use dqlited_store::read::MemberRecord;
 use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
@@ -18,6 +20,8 @@ use crate::protocol::member::{Boot, LocalMember};
 use crate::transport::access::Doubts;
 use crate::transport::passport::{Caller, PROTOCOL, PassportInterceptor};
 use crate::transport::proof::Outcome;
+use crate::transport::reachability::Reachability;
+use crate::transport::traffic::{CountedStream, Traffic, TrafficSlot};
 
 /// Interval of HTTP/2 pings on an idle connection, which is closed without an answer: TCP does not report a
 /// cut wire.
@@ -35,6 +39,8 @@ const SLOWEST_LINK: u32 = 100_000;
 /// How long a member counts as rolled back after that was found. In this time it is told, and ends.
 /// Afterwards its log is checked again, because an operator may have put the right data directory back.
 const ROLLED_BACK_FOR: Duration = Duration::from_secs(10);
+/// How long a member is called at an address that is announced but not committed. It repeats its announcement sooner.
+const ANNOUNCED_FOR: Duration = Duration::from_secs(15);
 
 /// The client for one member.
 pub(crate) type Client = PeerClient<InterceptedService<Channel, PassportInterceptor>>;
@@ -53,6 +59,8 @@ pub(crate) enum Lane {
 /// The other members.
 pub(crate) struct Peers {
     local: LocalMember,
+    /// Members prove who they are by their registered keys.
+    pub(crate) uses_keys: bool,
     pub(super) network: Arc<dyn PeerNetwork>,
     call_timeout: Duration,
     pub(super) clock: Arc<dyn Clock>,
@@ -67,6 +75,14 @@ pub(crate) struct Peers {
 #[derive(Default)]
 pub(super) struct Peer {
     pub urls: Vec<String>,
+    /// Peer URLs that are used instead of the registered ones, and until when.
+    announced: Option<(Vec<String>, Instant)>,
+    /// Empty if it has none, or if it is not known.
+    public_key: Vec<u8>,
+    /// For log lines. Empty if it is not known.
+    pub name: String,
+    pub reachability: Reachability,
+    pub traffic: Arc<Traffic>,
     /// Empty if it is not known.
     pub incarnation: String,
     /// openraft's membership contains it.
@@ -113,6 +129,7 @@ impl Peers {
     pub(crate) fn new(context: &Context, local: LocalMember, call_timeout: Duration) -> Peers {
         Peers {
             local,
+            uses_keys: context.options.uses_keys(),
             network: context.environment.network.clone(),
             call_timeout,
             clock: context.environment.clock.clone(),
@@ -143,8 +160,49 @@ impl Peers {
         let peer = peers.entry(member).or_default();
         if peer.urls != urls && !urls.is_empty() {
             peer.urls = urls.to_vec();
+            (peer.announced, peer.reachability.round_trip) = (None, None);
             peer.channels.clear();
         }
+    }
+
+    /// Sets the peer URLs of a member, and its key if none is known yet: a key never changes.
+    pub(crate) fn set_address(&self, member: MemberId, urls: &[String], public_key: &[u8]) {
+        // The key comes first, so that no connection is made without it.
+        let mut peers = self.lock();
+        let peer = peers.entry(member).or_default();
+        if peer.public_key.is_empty() && !public_key.is_empty() {
+            peer.public_key = public_key.to_vec();
+            peer.channels.clear();
+        }
+        drop(peers);
+        self.set_urls(member, urls);
+    }
+
+    /// Takes over what the published record of a member says.
+    pub(crate) fn set_record(&self, record: &MemberRecord) {
+        self.set_address(record.id, &record.peer_urls, &record.public_key);
+        let boot = Boot { number: record.boot, nonce: record.boot_nonce };
+        self.set_registered_boot(record.id, &record.incarnation, boot);
+        self.lock().entry(record.id).or_default().name.clone_from(&record.name);
+    }
+
+    /// Calls a member at these URLs for a while, because its move cannot be committed without its own vote.
+    pub(crate) fn set_announced(&self, member: MemberId, urls: &[String]) {
+        let mut peers = self.lock();
+        let peer = peers.entry(member).or_default();
+        let before = peer.announced.replace((urls.to_vec(), self.clock.now() + ANNOUNCED_FOR));
+        if before.is_none_or(|(before, _)| before != urls) {
+            peer.channels.clear();
+        }
+    }
+
+    /// The registered key of a member. Empty if it has none, or if it is not known.
+    pub(crate) fn public_key(&self, member: MemberId) -> Vec<u8> {
+        self.lock().get(&member).map(|peer| peer.public_key.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn traffic(&self, member: MemberId) -> Arc<Traffic> {
+        self.lock().entry(member).or_default().traffic.clone()
     }
 
     /// The registered peer URLs of a member. None if it is not known.
@@ -180,13 +238,22 @@ impl Peers {
     }
 
     /// A member has called this one.
-    pub(super) fn note_call(&self, caller: MemberId) {
+    pub(crate) fn note_call(&self, caller: MemberId) {
         self.lock().entry(caller).or_default().last_call = Some(self.clock.now());
     }
 
     /// These members were removed from the cluster.
     pub(crate) fn set_removed(&self, removed: &[MemberId]) {
         self.removed.lock().expect("no holder of this lock panics").extend(removed);
+        self.cut_off_removed();
+    }
+
+    /// Ends the connections with removed members, once openraft's membership does not need them any more.
+    fn cut_off_removed(&self) {
+        let removed = self.removed.lock().expect("no holder of this lock panics").clone();
+        for (_, peer) in self.lock().iter().filter(|(member, _)| removed.contains(member)) {
+            peer.traffic.is_cut_off.store(!peer.is_in_membership, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn is_removed(&self, member: MemberId) -> bool {
@@ -215,6 +282,8 @@ impl Peers {
                 peer.incarnation = incarnation.to_string();
             }
         }
+        drop(peers);
+        self.cut_off_removed();
     }
 
     /// All members of the membership whose incarnation is known.
@@ -303,8 +372,19 @@ impl Peers {
             secret: peer.secret,
             ..self.passport(to)
         };
-        let address = PeerAddress { member: to, urls: peer.urls.clone() };
-        let new = || channel(self.network.clone(), address, self.call_timeout);
+        if peer.announced.take_if(|(_, until)| *until <= self.clock.now()).is_some() {
+            peer.channels.clear();
+        }
+        let new = || {
+            let urls = peer.announced.as_ref().map_or(&peer.urls, |(urls, _)| urls).clone();
+            let address = PeerAddress { member: to, urls, public_key: peer.public_key.clone() };
+            counted_channel(
+                self.network.clone(),
+                address,
+                self.call_timeout,
+                Arc::new(peer.traffic.clone().into()),
+            )
+        };
         let channel = match lane {
             // Transfers are rare, and an old connection may be stuck: each one gets a new connection.
             Lane::Snapshots => new(),
@@ -332,9 +412,19 @@ impl Peers {
 
 /// A channel to a member. It connects when it is first used, and reconnects when needed.
 pub(crate) fn channel(network: Arc<dyn PeerNetwork>, address: PeerAddress, timeout: Duration) -> Channel {
+    counted_channel(network, address, timeout, TrafficSlot::default())
+}
+
+fn counted_channel(
+    network: Arc<dyn PeerNetwork>,
+    address: PeerAddress,
+    timeout: Duration,
+    traffic: TrafficSlot,
+) -> Channel {
     let connector = tower::service_fn(move |_uri: http::Uri| {
         let connected = network.connect(address.clone(), timeout);
-        async move { connected.await.map(TokioIo::new) }
+        let traffic = traffic.clone();
+        async move { connected.await.map(|stream| TokioIo::new(CountedStream { stream, traffic })) }
     });
     // The host name appears in the requests but is not resolved: the connector knows the address.
     Endpoint::from_static("http://peer")

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlited_proto::peer::peer_client::PeerClient;
-use dqlited_proto::peer::{BootstrapRequest, ConfirmCallRequest};
+use dqlited_proto::peer::{BootstrapRequest, ConfirmCallRequest, Founder};
 use dqlited_store::MemberId;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
@@ -46,6 +46,7 @@ impl Peers {
     ) -> Result<ProvenCaller, Status> {
         let caller = self.check_member(metadata)?;
         let proven = match certificate {
+            certificate if self.uses_keys => self.check_key(&caller, &certificate.unwrap_or_default()).await,
             Some(certificate) => self.check_certificate(&caller, &certificate).await,
             None if self.is_confirmed(&caller) => Ok(()),
             None => self.confirm(&caller).await,
@@ -53,7 +54,6 @@ impl Peers {
         proven.map_err(|reason| {
             Status::permission_denied(format!("cannot tell that member {} calls: {reason}", caller.member))
         })?;
-        self.note_call(caller.member);
         Ok(ProvenCaller(caller.member))
     }
 
@@ -64,14 +64,35 @@ impl Peers {
         certificate: Option<&PeerCertificate>,
     ) -> Result<(), Status> {
         let Some(certificate) = certificate else { return Ok(()) };
-        certificate::check(certificate, &self.urls(member))
-            .map_err(|reason| Status::failed_precondition(reason.to_string()))
+        let checked = match self.uses_keys {
+            true => certificate::check_key(certificate, &self.public_key(member)),
+            false => certificate::check(certificate, &self.urls(member)),
+        };
+        checked.map_err(|reason| Status::failed_precondition(reason.to_string()))
+    }
+
+    async fn check_key(
+        self: &Arc<Self>,
+        caller: &Caller,
+        certificate: &PeerCertificate,
+    ) -> Result<(), String> {
+        if self.public_key(caller.member).is_empty() {
+            let (peers, asked) = (self.clone(), caller.clone());
+            let learning = async move {
+                let told = peers.ask_others(&asked).await.ok_or("no other member knows its key")?;
+                peers.set_address(asked.member, &told.peer_urls, &told.public_key);
+                Ok(())
+            };
+            self.share(caller.member, 0, learning).await?;
+        }
+        certificate::check_key(certificate, &self.public_key(caller.member))
+            .map_err(|refusal| refusal.to_string())
     }
 
     async fn check_certificate(&self, caller: &Caller, certificate: &PeerCertificate) -> Result<(), String> {
         let registered = self.urls(caller.member);
         let Err(refusal) = certificate::check(certificate, &registered) else { return Ok(()) };
-        match self.ask_others(caller).await.filter(|told| *told != registered) {
+        match self.ask_others(caller).await.map(|told| told.peer_urls).filter(|told| *told != registered) {
             Some(told) => {
                 certificate::check(certificate, &told).map_err(|refusal| refusal.to_string())?;
                 self.set_urls(caller.member, &told);
@@ -134,14 +155,19 @@ impl Peers {
                 Err(refusal) => refusal,
             },
         };
-        let told = self.ask_others(caller).await.filter(|told| *told != registered).ok_or(refusal)?;
+        let told = self
+            .ask_others(caller)
+            .await
+            .map(|told| told.peer_urls)
+            .filter(|told| *told != registered)
+            .ok_or(refusal)?;
         self.ask_at(caller, &told).await?;
         self.set_urls(caller.member, &told);
         Ok(())
     }
 
     async fn ask_at(&self, caller: &Caller, urls: &[String]) -> Result<(), String> {
-        let address = PeerAddress { member: caller.member, urls: urls.to_vec() };
+        let address = PeerAddress { member: caller.member, urls: urls.to_vec(), public_key: Vec::new() };
         self.ask_whose(address, caller.secret).await?;
         self.set_confirmed(caller);
         Ok(())
@@ -160,6 +186,23 @@ impl Peers {
         self.share(member, secret, async move { peers.ask_whose(address, secret).await }).await
     }
 
+    /// Whether the process that answers at these URLs with a member's key has made the call with this secret.
+    ///
+    /// # Errors
+    /// Why nobody with that key has answered.
+    pub(crate) async fn is_caller_at(&self, caller: &Caller, urls: &[String]) -> Result<bool, String> {
+        let address = PeerAddress {
+            member: caller.member,
+            urls: urls.to_vec(),
+            public_key: self.public_key(caller.member),
+        };
+        let mut client = PeerClient::new(channel(self.network.clone(), address, self.call_timeout()));
+        let request = ConfirmCallRequest { called: self.local().id.0, secret: caller.secret };
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, client.confirm_call(request)).await;
+        let answer = answer.map_err(|_elapsed| "no answer in time")?;
+        Ok(answer.map_err(|status| status.message().to_string())?.into_inner().is_own)
+    }
+
     async fn ask_whose(&self, address: PeerAddress, secret: u64) -> Result<(), String> {
         let place = address.urls.join(", ");
         // A connection of its own: an older one may be stuck.
@@ -175,9 +218,9 @@ impl Peers {
         }
     }
 
-    /// Asks the other members for the peer URLs of this one. It may have joined or moved while this member
+    /// Asks the other members for the peer URLs and the key of a caller. It may have joined or moved while this member
     /// was away.
-    async fn ask_others(&self, caller: &Caller) -> Option<Vec<String>> {
+    async fn ask_others(&self, caller: &Caller) -> Option<Founder> {
         let others = self.others().into_iter().filter(|other| *other != caller.member);
         let mut answers: FuturesUnordered<_> = others
             .map(|other| async move {
@@ -185,7 +228,7 @@ impl Peers {
                 let mut known = answer.into_inner().known.into_iter();
                 let founder = known.find(|known| known.member == caller.member.0)?;
                 let is_same = founder.incarnation == caller.incarnation && !founder.peer_urls.is_empty();
-                is_same.then_some(founder.peer_urls)
+                is_same.then_some(founder)
             })
             .collect();
         let first = async {
@@ -235,7 +278,13 @@ mod tests {
         let ask = |member, secret| {
             let (peers, urls) = (peers.clone(), vec!["http://there:2380".to_string()]);
             tokio::spawn(async move {
-                peers.confirm_join(PeerAddress { member: MemberId(member), urls }, secret).await.unwrap_err()
+                peers
+                    .confirm_join(
+                        PeerAddress { member: MemberId(member), urls, public_key: Vec::new() },
+                        secret,
+                    )
+                    .await
+                    .unwrap_err()
             })
         };
         let first: Vec<_> = (1..=CHECKS_PER_MEMBER_MAX as u64).map(|secret| ask(2, secret)).collect();

@@ -15,6 +15,7 @@ use tower::{Service, ServiceExt};
 use crate::environment::{AcceptedPeer, PeerCertificate, PeerNetwork, PeerPlace};
 use crate::transport::peers::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
 use crate::transport::receive_limit::{LimitedStream, ReceiveLimit};
+use crate::transport::traffic::{CountedStream, TrafficSlot};
 
 /// The connection on which a call has come. Each request carries it as an extension.
 #[derive(Clone)]
@@ -22,6 +23,7 @@ pub(crate) struct Connection {
     /// The caller's certificate. `None` without TLS.
     pub certificate: Option<Arc<PeerCertificate>>,
     pub limit: Arc<ReceiveLimit>,
+    pub traffic: TrafficSlot,
     place: Option<Arc<dyn PeerPlace>>,
 }
 
@@ -83,9 +85,11 @@ where
     let caller = Connection {
         certificate: accepted.certificate.map(Arc::new),
         limit: Arc::new(ReceiveLimit::default()),
+        traffic: TrafficSlot::default(),
         place: place.clone(),
     };
-    let stream = LimitedStream { stream: accepted.stream, limit: caller.limit.clone() };
+    let stream = Box::new(CountedStream { stream: accepted.stream, traffic: caller.traffic.clone() });
+    let stream = LimitedStream { stream, limit: caller.limit.clone() };
     let service = TowerToHyperService::new(service.map_request(move |request: Request<_>| {
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(caller.clone());

@@ -3,8 +3,8 @@
 use super::txn::EntryChanges;
 use super::{Model, ModelMember};
 use crate::command::{
-    AddMember, Alarm, Compact, DeleteRange, LeaseGrant, LeaseRevoke, PromoteMember, RegisterMember,
-    RemoveMember, UpdateMember,
+    AddMember, Alarm, Compact, DeleteRange, EnrolMember, LeaseGrant, LeaseRevoke, PromoteMember,
+    RegisterMember, RemoveMember, StoredCredentials, UpdateMember,
 };
 use crate::ids::LogId;
 use crate::response::{AlarmRecord, CommandError, Response};
@@ -62,7 +62,10 @@ impl EntryChanges<'_> {
     pub(super) fn register_member(&mut self, start: &RegisterMember) -> Response {
         let member = self.after.members.entry(start.member).or_default();
         member.name = start.name.clone();
-        if member.peer_urls.is_empty() {
+        (member.public_key, member.has_started) = (start.public_key.clone(), start.boot != 0);
+        let moves =
+            !start.public_key.is_empty() && self.before.check_urls(start.member, &start.peer_urls).is_ok();
+        if member.peer_urls.is_empty() || moves {
             member.peer_urls = start.peer_urls.clone();
         }
         Response::Done
@@ -77,6 +80,33 @@ impl EntryChanges<'_> {
         self.after
             .members
             .insert(add.member, ModelMember { peer_urls, is_learner, ..ModelMember::default() });
+        Ok(Response::Done)
+    }
+
+    pub(super) fn enrol_member(&mut self, enrol: &EnrolMember) -> Result<Response, CommandError> {
+        let known = || self.before.members.values();
+        let member = self.after.members.entry(enrol.member).or_default();
+        if member.has_started
+            || !member.public_key.is_empty()
+            || self.before.removed.contains(&enrol.member)
+            || known().any(|other| other.public_key == enrol.public_key)
+        {
+            return Err(CommandError::MemberExists);
+        }
+        self.before.check_urls(enrol.member, &enrol.peer_urls)?;
+        if known().any(|other| other.name == enrol.name) {
+            return Err(CommandError::NameExists);
+        }
+        EnrolMember { name: member.name, peer_urls: member.peer_urls, public_key: member.public_key, .. } =
+            enrol.clone();
+        Ok(Response::Done)
+    }
+
+    pub(super) fn set_credentials(&mut self, next: &StoredCredentials) -> Result<Response, CommandError> {
+        if next.version != self.before.credentials.version + 1 {
+            return Err(CommandError::CredentialsChanged);
+        }
+        self.after.credentials = next.clone();
         Ok(Response::Done)
     }
 

@@ -327,6 +327,13 @@ fn check_all(view: &dyn ReadView, model: &Model) -> Result<(), TestCaseError> {
         .map(|(id, member)| (*id, member.name.clone(), member.peer_urls.clone(), member.is_learner))
         .collect::<Vec<_>>();
     same("members", members.collect(), expected)?;
+    let keys: Vec<_> = view.members().expect("members").into_iter().map(|member| member.public_key).collect();
+    same(
+        "keys of the members",
+        keys,
+        model.members().values().map(|member| member.public_key.clone()).collect(),
+    )?;
+    same("credentials", view.credentials().expect("credentials"), model.credentials.clone())?;
     let removed = view.removed_members().expect("removed members").into_iter();
     same("removed members", removed.map(|id| id.0).collect(), model.removed().clone())?;
     let alarms: Vec<_> = model.alarms().iter().copied().collect();

@@ -122,8 +122,8 @@ fn other_files_and_formats_are_refused_with_an_explanation() {
     let path = folder.path().join("store.db");
     for (found, message) in [
         (
-            3,
-            "written by a newer version: format 3, this version reads up to 2\nhint: start the newer version",
+            4,
+            "written by a newer version: format 4, this version reads up to 3\nhint: start the newer version",
         ),
         (1, "format 1 cannot be read by this version, only format 2"),
     ] {

@@ -83,6 +83,38 @@ fn with_many_members_a_good_choice_is_still_found() {
     assert_eq!(chosen.iter().filter(|id| id.0 > 38).count(), 2, "{chosen:?}");
 }
 
+/// Every layout of three to six members in three sites, from every set of voters, with one member absent or none.
+#[test]
+fn in_every_small_layout_one_change_reaches_an_odd_and_spread_set_of_voters() {
+    for (count, voters_max) in (3..=6u32).flat_map(|count| [(count, 3), (count, 5)]) {
+        // The leader is member 0, in site a.
+        for layout in (0..3usize.pow(count)).step_by(3) {
+            let site = |id: u64| ["a", "b", "c"][layout / 3usize.pow(id as u32) % 3];
+            for (seats, gone) in
+                (1..1u64 << count).step_by(2).flat_map(|seats| [(seats, None), (seats, Some(1))])
+            {
+                let member = |id| if Some(id) == gone { absent(id, site(id)) } else { present(id, site(id)) };
+                let members: Vec<Candidate> = (0..count.into()).map(member).collect();
+                let voters = members.iter().map(|member| member.id).filter(|id| seats >> id.0 & 1 == 1);
+                assert_settles(&members, voters.collect(), voters_max);
+            }
+        }
+    }
+}
+
+fn assert_settles(members: &[Candidate], voters: BTreeSet<MemberId>, voters_max: usize) {
+    let eligible = members.iter().filter(|member| member.is_ready || voters.contains(&member.id));
+    let sites: Vec<&Site> = eligible.map(|member| &member.site).collect();
+    let chosen = choose_voters(members, &voters, MemberId(0), voters_max).unwrap_or(voters.clone());
+    let case = || format!("{members:?}: {voters:?} to {chosen:?}");
+    assert_eq!(choose_voters(members, &chosen, MemberId(0), voters_max), None, "flaps: {}", case());
+    assert!([sites.len().min(3), voters_max].contains(&chosen.len()), "{}", case());
+    if BTreeSet::from_iter(&sites).len() == 3 {
+        let votes = |site| chosen.iter().filter(|id| &members[id.0 as usize].site == site).count();
+        assert!(sites.iter().all(|site| votes(*site) <= chosen.len() / 2), "{}", case());
+    }
+}
+
 /// A moment between two events.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Moment {

@@ -6,8 +6,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::command::{
-    AddMember, Alarm, Compact, Compare, DeleteRange, Kind, Leader, LeaseGrant, LeaseRevoke, Noop, Op, OpKind,
-    PromoteMember, Put, RangeQuery, RegisterMember, RemoveMember, Txn, UpdateMember,
+    AddMember, Alarm, Compact, Compare, DeleteRange, EnrolMember, Kind, Leader, LeaseGrant, LeaseRevoke,
+    Noop, Op, OpKind, PromoteMember, Put, RangeQuery, RegisterMember, RemoveMember, StoredCredentials, Txn,
+    UpdateMember,
 };
 use crate::ids::MemberId;
 use crate::model::Model;
@@ -283,9 +284,14 @@ fn member_change() -> impl Strategy<Value = Kind> {
             .prop_map(|(member, peer_urls)| Kind::UpdateMember(UpdateMember { member, peer_urls })),
         2 => member().prop_map(|member| Kind::PromoteMember(PromoteMember { member })),
         1 => member().prop_map(|member| Kind::RemoveMember(RemoveMember { member })),
-        2 => (member(), 0..3u64, urls()).prop_map(|(member, boot, peer_urls)| {
-            Kind::RegisterMember(RegisterMember { member, boot, peer_urls, ..RegisterMember::default() })
+        2 => (member(), 0..3u64, urls(), vec(0..3u8, 0..2)).prop_map(|(member, boot, peer_urls, public_key)| {
+            Kind::RegisterMember(RegisterMember { member, boot, peer_urls, public_key, ..Default::default() })
         }),
+        3 => (member(), urls(), "[ab]", vec(0..3u8, 1)).prop_map(|(member, peer_urls, name, public_key)| {
+            Kind::EnrolMember(EnrolMember { member, peer_urls, name, public_key, site: String::new() })
+        }),
+        3 => (1..3u32, vec(any::<u8>(), 0..3))
+            .prop_map(|(version, encoded)| Kind::SetCredentials(StoredCredentials { version, encoded })),
     ]
 }
 
