@@ -13,6 +13,7 @@ mod observer;
 mod page;
 mod program;
 mod run;
+mod temporary;
 mod test_all;
 mod totals;
 mod watcher;

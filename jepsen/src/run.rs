@@ -17,6 +17,7 @@ use crate::interrupt;
 use crate::load::Load;
 use crate::nemesis::{self, Kind, Nemesis};
 use crate::observer::{Course, Followed, Observers};
+use crate::temporary;
 use crate::workload::Workload;
 use dqlited_checker::history::{Fault, History, Operation, Outcome, Request, Settings, Step, Txn};
 
@@ -73,6 +74,7 @@ pub fn run(plan: Plan, folder: &Path) -> Result<History> {
         plan.nemesis.name
     );
     interrupt::catch();
+    temporary::prepare()?;
     let folder = folder.to_owned();
     let thread = std::thread::spawn(move || {
         let links = Arc::new(Links::new(plan.topology));

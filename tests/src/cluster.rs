@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use dqlited_proto::etcdserverpb::RangeRequest;
 use dqlited_proto::etcdserverpb::kv_client::KvClient;
-use dqlited_wan::namespace::Namespace;
+use dqlited_wan::namespace::{Namespace, end_with_thread};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::not_run::not_run;
@@ -267,6 +267,8 @@ impl Member {
         let namespace = self.options.machine.as_ref().and_then(|machine| machine.namespace.as_ref());
         let child = match namespace {
             Some(namespace) => namespace.spawn(command),
+            // Its ports are fixed, so a member that outlived a killed test would block all later ones.
+            None if self.options.machine.is_some() => end_with_thread(&mut command).spawn(),
             None => command.spawn(),
         };
         self.child = Some(child.with_context(|| format!("start {}", self.options.program.display()))?);

@@ -111,11 +111,14 @@ impl Disk {
     /// Lets the disk work only in short moments for some seconds, so that each sync takes 100 ms and more.
     pub fn slow_down(&self, seconds: u32) -> Result<Child> {
         let turns = seconds * 8;
+        // The working directory still refers to this disk after a lazy unmount. Its path does not, so a test that ends
+        // meanwhile would leave the disk frozen.
         let script = format!(
-            "for turn in $(seq {turns}); do fsfreeze -f \"$1\"; sleep 0.1; fsfreeze -u \"$1\"; sleep 0.02; done"
+            "for turn in $(seq {turns}); do fsfreeze -f .; sleep 0.1; fsfreeze -u .; sleep 0.02; done"
         );
         Command::new("setsid")
-            .args(["sh", "-c", &script, "sh", path(&self.mount)?])
+            .args(["sh", "-c", &script])
+            .current_dir(&self.mount)
             .spawn()
             .context("run fsfreeze (Debian: util-linux)")
     }

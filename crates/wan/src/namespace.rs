@@ -63,10 +63,7 @@ impl Namespace {
     /// # Errors
     /// Those of [`Command::spawn`].
     pub fn spawn(&self, mut command: Command) -> io::Result<Child> {
-        // SAFETY: between fork and exec, this makes one system call and does not allocate.
-        unsafe {
-            command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?));
-        }
+        end_with_thread(&mut command);
         self.run(move || command.spawn())
     }
 }
@@ -79,6 +76,12 @@ impl Drop for Namespace {
             let _ = thread.join();
         }
     }
+}
+
+/// Has the kernel kill the process of this command when the thread that started it ends.
+pub fn end_with_thread(command: &mut Command) -> &mut Command {
+    // SAFETY: between fork and exec, this makes one system call and does not allocate.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) }
 }
 
 /// Moves the current thread, and all threads and processes that it starts later, into a new network namespace. There is
