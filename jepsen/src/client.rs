@@ -110,26 +110,31 @@ fn refusal(status: &Status) -> Outcome {
 /// # Errors
 /// Without an answer, or if the member refuses.
 pub async fn ask(channel: &Channel, request: &Request) -> Result<Outcome, Status> {
+    ask_within(DEADLINE, channel, request).await
+}
+
+/// Like [`ask`], with another deadline.
+pub async fn ask_within(time: Duration, channel: &Channel, request: &Request) -> Result<Outcome, Status> {
     let answer = match request {
         Request::Txn(txn) if txn.compare.is_empty() && txn.success.len() == 1 => {
-            ask_step(channel, &txn.success[0], txn.is_serializable).await?
+            ask_step(time, channel, &txn.success[0], txn.is_serializable).await?
         }
-        Request::Txn(txn) => ask_txn(channel, txn).await?,
+        Request::Txn(txn) => ask_txn(time, channel, txn).await?,
         Request::GrantLease(id, ttl) => {
             let grant = LeaseGrantRequest { ttl: *ttl, id: *id };
-            let answer = LeaseClient::new(channel.clone()).lease_grant(with_deadline(grant)).await?;
+            let answer = LeaseClient::new(channel.clone()).lease_grant(within(time, grant)).await?;
             Answer { revision: revision(&answer.get_ref().header)?, succeeded: true, results: Vec::new() }
         }
         Request::RevokeLease(id) => {
             let revoke = LeaseRevokeRequest { id: *id };
-            let answer = LeaseClient::new(channel.clone()).lease_revoke(with_deadline(revoke)).await?;
+            let answer = LeaseClient::new(channel.clone()).lease_revoke(within(time, revoke)).await?;
             Answer { revision: revision(&answer.get_ref().header)?, succeeded: true, results: Vec::new() }
         }
         Request::RenewLease(id) => {
             let renewals =
                 tokio_stream::iter([LeaseKeepAliveRequest { id: *id }]).chain(tokio_stream::pending());
             let mut leases = LeaseClient::new(channel.clone());
-            let mut answers = leases.lease_keep_alive(with_deadline(renewals)).await?.into_inner();
+            let mut answers = leases.lease_keep_alive(within(time, renewals)).await?.into_inner();
             let answer =
                 answers.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
             // The lease does not exist any more if it has no time left.
@@ -143,18 +148,23 @@ fn revision(header: &Option<ResponseHeader>) -> Result<i64, Status> {
     header.as_ref().map(|header| header.revision).ok_or_else(|| Status::internal("no header"))
 }
 
-async fn ask_step(channel: &Channel, step: &Step, is_serializable: bool) -> Result<Answer, Status> {
+async fn ask_step(
+    time: Duration,
+    channel: &Channel,
+    step: &Step,
+    is_serializable: bool,
+) -> Result<Answer, Status> {
     let mut kv = KvClient::new(channel.clone());
     let (revision, result) = match op(step, is_serializable) {
         Op::RequestPut(put) => {
-            (revision(&kv.put(with_deadline(put)).await?.into_inner().header)?, StepResult::Put)
+            (revision(&kv.put(within(time, put)).await?.into_inner().header)?, StepResult::Put)
         }
         Op::RequestDeleteRange(delete) => {
-            let answer = kv.delete_range(with_deadline(delete)).await?.into_inner();
+            let answer = kv.delete_range(within(time, delete)).await?.into_inner();
             (revision(&answer.header)?, StepResult::Deleted(answer.deleted))
         }
         Op::RequestRange(range) => {
-            let answer = kv.range(with_deadline(range)).await?.into_inner();
+            let answer = kv.range(within(time, range)).await?.into_inner();
             (revision(&answer.header)?, read(answer))
         }
         Op::RequestTxn(_) => unreachable!("a step is no transaction"),
@@ -162,7 +172,7 @@ async fn ask_step(channel: &Channel, step: &Step, is_serializable: bool) -> Resu
     Ok(Answer { revision, succeeded: true, results: vec![result] })
 }
 
-async fn ask_txn(channel: &Channel, txn: &Txn) -> Result<Answer, Status> {
+async fn ask_txn(time: Duration, channel: &Channel, txn: &Txn) -> Result<Answer, Status> {
     let steps =
         |steps: &[Step]| steps.iter().map(|step| RequestOp { request: Some(op(step, false)) }).collect();
     let compare = txn.compare.iter().map(|compare| CompareRequest {
@@ -174,7 +184,7 @@ async fn ask_txn(channel: &Channel, txn: &Txn) -> Result<Answer, Status> {
     });
     let request =
         TxnRequest { compare: compare.collect(), success: steps(&txn.success), failure: steps(&txn.failure) };
-    let answer = KvClient::new(channel.clone()).txn(with_deadline(request)).await?.into_inner();
+    let answer = KvClient::new(channel.clone()).txn(within(time, request)).await?.into_inner();
     let results = answer.responses.into_iter().map(|response| match response.response {
         Some(Response::ResponsePut(_)) => Ok(StepResult::Put),
         Some(Response::ResponseDeleteRange(answer)) => Ok(StepResult::Deleted(answer.deleted)),

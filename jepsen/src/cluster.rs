@@ -23,6 +23,7 @@ use tokio::net::TcpListener;
 
 use crate::client::{ask, connect, with_deadline};
 use crate::nemesis::clock;
+use crate::retry::retry;
 use dqlited_checker::history::{Request, Step, Txn};
 
 /// The port on which members reach each other.
@@ -31,10 +32,10 @@ const PEER_PORT: u16 = 2380;
 const DIRECT_PEER_PORT: u16 = 2381;
 /// Size of the disk of each member.
 const DISK_MEGABYTES: u64 = 512;
-/// How long the revocation of all leases may take.
-const LEASES_END_MAX: Duration = Duration::from_secs(30);
-/// How long a member may take to answer a question of the runner.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long each step before the comparison of the databases may take.
+const STEP_MAX: Duration = Duration::from_secs(30);
+/// How long a running member may take to report its status, on a busy machine.
+const STATUS_MAX: Duration = Duration::from_secs(5);
 
 /// Where the members run.
 pub enum Place {
@@ -148,7 +149,7 @@ impl Cluster {
 
     /// The member that leads in the highest term.
     pub async fn leader(&self) -> Option<usize> {
-        let asked = self.members.iter().map(|member| standing(&member.url));
+        let asked = self.members.iter().map(|member| standing(&member.url, STATUS_MAX));
         let standings = futures::future::join_all(asked).await;
         let leading = standings.into_iter().enumerate().filter_map(|(member, standing)| {
             standing.filter(|standing| standing.is_leader).map(|standing| (standing.term, member))
@@ -158,7 +159,7 @@ impl Cluster {
 
     /// The revision of a member, or 0 if it does not answer.
     pub async fn revision(&self, member: usize) -> i64 {
-        standing(&self.members[member].url).await.map_or(0, |standing| standing.revision)
+        standing(&self.members[member].url, STATUS_MAX).await.map_or(0, |standing| standing.revision)
     }
 
     /// The hashes of all members at this revision, if they differ.
@@ -187,14 +188,12 @@ impl Cluster {
     /// If a member does not stop, or its database cannot be read.
     pub async fn different_tables(&mut self) -> Result<Option<String>> {
         // Otherwise one could expire after the first member has stopped.
-        self.end_leases().await?;
-        for member in 0..self.members.len() {
+        retry("revoke all leases", STEP_MAX, async || self.end_leases().await).await?;
+        for member in &self.members {
             // A linearizable read waits until the member has applied everything.
-            ask(
-                &connect(&self.members[member].url, None).await?,
-                &Request::Txn(Txn::of(vec![Step::Get("end".into())])),
-            )
-            .await?;
+            let request = Request::Txn(Txn::of(vec![Step::Get("end".into())]));
+            let read = async || Ok(ask(&connect(&member.url, None).await?, &request).await?);
+            retry("the last read", STEP_MAX, read).await?;
         }
         try_join_all(self.members.iter_mut().map(Member::stop)).await?;
         let tables =
@@ -208,19 +207,15 @@ impl Cluster {
 
     async fn end_leases(&self) -> Result<()> {
         let mut leases = LeaseClient::new(connect(&self.members[0].url, None).await?);
-        let begun = Instant::now();
-        loop {
-            let granted =
-                leases.lease_leases(with_deadline(LeaseLeasesRequest {})).await?.into_inner().leases;
-            if granted.is_empty() {
-                return Ok(());
-            }
-            ensure!(begun.elapsed() < LEASES_END_MAX, "{} leases cannot be revoked", granted.len());
-            for lease in granted {
-                // A lease that has expired meanwhile is refused.
-                let _ = leases.lease_revoke(with_deadline(LeaseRevokeRequest { id: lease.id })).await;
-            }
-        }
+        let granted = leases.lease_leases(with_deadline(LeaseLeasesRequest {})).await?.into_inner().leases;
+        // All at once, because each takes a round trip. A lease that has expired meanwhile is refused.
+        let revocations = granted.iter().map(async |lease| {
+            leases.clone().lease_revoke(with_deadline(LeaseRevokeRequest { id: lease.id })).await
+        });
+        futures::future::join_all(revocations).await;
+        let left = leases.lease_leases(with_deadline(LeaseLeasesRequest {})).await?.into_inner().leases;
+        ensure!(left.is_empty(), "{} leases are left", left.len());
+        Ok(())
     }
 
     /// The panics in the members' logs.
@@ -289,8 +284,8 @@ async fn start_proxy(links: &Arc<Links>, member: usize) -> Result<()> {
     Ok(())
 }
 
-/// Asks a member for its term and its leader. `None` if it does not answer soon.
-pub async fn standing(url: &str) -> Option<Standing> {
+/// Asks a member for its term and its leader. `None` if it does not answer in time.
+pub async fn standing(url: &str, within: Duration) -> Option<Standing> {
     let asking = async {
         let mut maintenance = MaintenanceClient::new(connect(url, None).await.ok()?);
         let status: StatusResponse = maintenance.status(StatusRequest {}).await.ok()?.into_inner();
@@ -298,5 +293,5 @@ pub async fn standing(url: &str) -> Option<Standing> {
         let (revision, is_leader) = (header.revision, status.leader == header.member_id);
         Some(Standing { term: status.raft_term, revision, is_leader })
     };
-    tokio::time::timeout(ANSWER_MAX, asking).await.ok()?
+    tokio::time::timeout(within, asking).await.ok()?
 }

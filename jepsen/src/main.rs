@@ -12,6 +12,7 @@ mod nemesis;
 mod observer;
 mod page;
 mod program;
+mod retry;
 mod run;
 mod temporary;
 mod test_all;

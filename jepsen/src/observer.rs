@@ -18,6 +18,8 @@ use dqlited_checker::history::{Change, Leader};
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 /// Pause after a failed connection.
 const CONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// How long a paused member may delay the question for the leader.
+const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Pause between two questions for the leader.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -140,7 +142,7 @@ impl Observers {
 async fn leaders(urls: Vec<String>, start: Instant, stop: Arc<AtomicBool>) -> Vec<Leader> {
     let mut leaders: Vec<Leader> = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        let standings = futures::future::join_all(urls.iter().map(|url| standing(url))).await;
+        let standings = futures::future::join_all(urls.iter().map(|url| standing(url, LOOK_MAX))).await;
         for (member, standing) in standings.into_iter().enumerate() {
             let Some(standing) = standing.filter(|standing| standing.is_leader) else { continue };
             let (member, term) = (member as u32, standing.term);

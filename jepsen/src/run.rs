@@ -11,12 +11,13 @@ use dqlited_tests::power::{is_root, isolate_mounts};
 use dqlited_wan::network::Network;
 use dqlited_wan::{Links, Topology};
 
-use crate::client::{ask, connect};
+use crate::client::{ask_within, connect};
 use crate::cluster::{Cluster, ClusterOptions, Place};
 use crate::interrupt;
 use crate::load::Load;
 use crate::nemesis::{self, Kind, Nemesis};
 use crate::observer::{Course, Followed, Observers};
+use crate::retry::retry;
 use crate::temporary;
 use crate::workload::Workload;
 use dqlited_checker::history::{Fault, History, Operation, Outcome, Request, Settings, Step, Txn};
@@ -25,6 +26,8 @@ use dqlited_checker::history::{Fault, History, Operation, Outcome, Request, Sett
 const QUIET: Duration = Duration::from_secs(3);
 /// How long anything may take after the last fault.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// How long one request of the runner may take. Unlike a client, the runner needs the answer.
+const REQUEST_MAX: Duration = Duration::from_secs(15);
 /// The range of the length of a fault and of the pause after it, in milliseconds.
 const FAULT_MILLIS: std::ops::Range<u64> = 2000..5000;
 
@@ -232,7 +235,8 @@ async fn write_end(url: &str, operations: &mut Vec<Operation>, course: &Course) 
     operations.push(end);
     course.last.store(revision, Ordering::Relaxed);
     // One more event, after which the watches notice that they are complete.
-    ask_once(url, put("#after".into()), start).await?;
+    retry("write after the end", RECOVERY_MAX, async || ask_once(url, put("#after".into()), start).await)
+        .await?;
     Ok(revision)
 }
 
@@ -282,15 +286,16 @@ async fn inflict_all(
 }
 
 async fn revision(url: &str) -> Result<i64> {
-    let probe = ask_once(url, Txn::of(vec![Step::Get("probe".into())]), Instant::now()).await?;
+    let read = async || ask_once(url, Txn::of(vec![Step::Get("probe".into())]), Instant::now()).await;
+    let probe = retry("read the first revision", RECOVERY_MAX, read).await?;
     Ok(probe.answer().context("a read was not answered")?.revision)
 }
 
 /// Sends a request of the runner. Unlike those of the clients, it must succeed.
 async fn ask_once(url: &str, txn: Txn, start: Instant) -> Result<Operation> {
-    let channel = connect(url, None).await?;
+    let channel = retry("connect", REQUEST_MAX, async || connect(url, None).await).await?;
     let (begun, request) = (start.elapsed().as_nanos() as u64, Request::Txn(txn));
-    let outcome = ask(&channel, &request).await?;
+    let outcome = ask_within(REQUEST_MAX, &channel, &request).await?;
     ensure!(matches!(outcome, Outcome::Done(_)), "{request}: {outcome}");
     let ended = start.elapsed().as_nanos() as u64;
     Ok(Operation { client: u32::MAX, member: 0, begun, ended, request, outcome })

@@ -343,8 +343,9 @@ impl Member {
 
     fn is_paused(&self) -> Result<bool> {
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid()?))? {
+            // A thread may have ended since the folder was listed.
+            let Ok(stat) = std::fs::read_to_string(thread?.path().join("stat")) else { return Ok(false) };
             // The state follows the name of the thread, which is in parentheses.
-            let stat = std::fs::read_to_string(thread?.path().join("stat"))?;
             if !stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T')) {
                 return Ok(false);
             }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use dqlited_proto::etcdserverpb::AlarmRequest;
 use dqlited_proto::etcdserverpb::alarm_request::AlarmAction;
 use dqlited_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -13,6 +13,7 @@ use dqlited_tests::cluster::Member;
 use crate::client::{connect, with_deadline};
 use crate::cluster::Cluster;
 use crate::nemesis::{Effect, names};
+use crate::retry::retry;
 
 /// What is wrong with the disk of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +30,10 @@ pub enum Defect {
 
 /// Bits that flip at once.
 const BITS: u64 = 20;
-/// How long the alarm may remain after there is space again.
-const ALARM_MAX: Duration = Duration::from_secs(20);
+/// How long the restart and the end of the alarm may take after there is space again.
+const ALARM_MAX: Duration = Duration::from_secs(30);
+/// Time for an alarm to come back after it was disarmed.
+const ALARM_PAUSE: Duration = Duration::from_millis(500);
 /// How long a member may take to notice that its disk fails.
 const END_MAX: Duration = Duration::from_secs(20);
 
@@ -67,13 +70,8 @@ pub async fn inflict(
             let balloon = disk.fill()?;
             tokio::time::sleep(length).await;
             std::fs::remove_file(balloon)?;
-            // If the space vanishes faster than the member can notice, it ends.
-            let has_ended = member.has_ended()?;
-            if has_ended {
-                links.heal();
-                member.start_again().await?;
-            }
-            disarm(&member.url).await? || has_ended
+            links.heal();
+            recover_from_full_disk(member).await?
         }
         Defect::Slow => {
             let mut slowing = disk.slow_down(length.as_secs().max(1) as u32)?;
@@ -123,23 +121,30 @@ fn flip(member: &mut Member, random: &mut fastrand::Rng) -> Result<()> {
     member.spawn()
 }
 
-/// Disarms all alarms. Returns whether there was one.
-async fn disarm(url: &str) -> Result<bool> {
-    let begun = Instant::now();
-    let mut had_alarm = false;
-    loop {
-        let mut maintenance = MaintenanceClient::new(connect(url, None).await?);
-        let alarms = maintenance.alarm(with_deadline(AlarmRequest::default())).await?.into_inner().alarms;
-        if alarms.is_empty() {
-            return Ok(had_alarm);
+/// Disarms all alarms, and restarts the member once if it ends. Returns whether either was necessary.
+async fn recover_from_full_disk(member: &mut Member) -> Result<bool> {
+    let (mut has_ended, mut had_alarm) = (false, false);
+    let attempt = async || {
+        // If the space vanishes faster than the member can notice, it ends. It may still be doing so.
+        if !has_ended && member.has_ended()? {
+            has_ended = true;
+            member.start_again().await?;
         }
-        had_alarm = true;
-        for alarm in alarms {
-            let action = AlarmAction::Deactivate.into();
-            let disarm = AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
-            maintenance.alarm(with_deadline(disarm)).await?;
+        let mut maintenance = MaintenanceClient::new(connect(&member.url, None).await?);
+        loop {
+            let alarms = maintenance.alarm(with_deadline(AlarmRequest::default())).await?.into_inner().alarms;
+            if alarms.is_empty() {
+                return Ok(());
+            }
+            had_alarm = true;
+            for alarm in alarms {
+                let action = AlarmAction::Deactivate.into();
+                let disarm = AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
+                maintenance.alarm(with_deadline(disarm)).await?;
+            }
+            tokio::time::sleep(ALARM_PAUSE).await;
         }
-        ensure!(begun.elapsed() < ALARM_MAX, "the alarm comes back although there is space");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    };
+    retry("end the alarms after a full disk", ALARM_MAX, attempt).await?;
+    Ok(has_ended || had_alarm)
 }

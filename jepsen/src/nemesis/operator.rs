@@ -2,23 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use dqlited_proto::etcdserverpb::cluster_client::ClusterClient;
 use dqlited_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use dqlited_proto::etcdserverpb::{
-    DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MoveLeaderRequest, SnapshotRequest,
+    DefragmentRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MoveLeaderRequest, SnapshotRequest,
 };
+use tonic::transport::Channel;
 
-use crate::client::{connect, with_deadline, within};
+use crate::client::{connect, within};
 use crate::cluster::Cluster;
 use crate::nemesis::{Effect, names};
+use crate::retry::{retry, retry_change};
 
-/// How long a change of the membership may take. That of a leader needs several round trips.
-const CHANGE_MAX: Duration = Duration::from_secs(30);
-/// How long a learner may take to catch up.
-const PROMOTION_MAX: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long each step of a task may take with all its attempts, while the links work.
+const STEP_MAX: Duration = Duration::from_secs(30);
+/// How long one request may take. The removal of a leader needs several round trips.
+const REQUEST_MAX: Duration = Duration::from_secs(15);
 
 /// What the operator does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,20 +73,14 @@ pub async fn inflict(
         Task::Defragment => {
             let mut done = 0;
             for member in &cluster.members {
-                let mut maintenance = MaintenanceClient::new(connect(&member.url, None).await?);
-                done +=
-                    usize::from(maintenance.defragment(with_deadline(DefragmentRequest {})).await.is_ok());
+                done += usize::from(defragment(&member.url).await.is_ok());
             }
             ((0..cluster.members.len()).collect(), done > 0)
         }
         Task::Backup => {
             let mut bytes = 0;
             for member in &cluster.members {
-                let mut maintenance = MaintenanceClient::new(connect(&member.url, None).await?);
-                let mut backup = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-                while let Some(part) = backup.message().await? {
-                    bytes += part.blob.len();
-                }
+                bytes += backup(&member.url).await?;
             }
             ((0..cluster.members.len()).collect(), bytes > 0)
         }
@@ -105,20 +100,71 @@ pub async fn inflict(
     })
 }
 
-/// The id of a member, by its peer URL.
-async fn id(cluster: &Cluster, member: usize, through: usize) -> Result<u64> {
-    let mut clients = ClusterClient::new(connect(&cluster.members[through].url, None).await?);
-    let listed =
-        clients.member_list(with_deadline(MemberListRequest { linearizable: true })).await?.into_inner();
-    let url = cluster.members[member].peer_url();
-    let found = listed.members.into_iter().find(|listed| listed.peer_ur_ls.contains(&url));
-    Ok(found.with_context(|| format!("{url} is not in the member list"))?.id)
+async fn defragment(url: &str) -> Result<()> {
+    let mut maintenance = MaintenanceClient::new(connect(url, None).await?);
+    maintenance.defragment(within(REQUEST_MAX, DefragmentRequest {})).await?;
+    Ok(())
+}
+
+/// Takes a backup, and returns its size. Once it has begun, it must not fail.
+async fn backup(url: &str) -> Result<usize> {
+    let begin =
+        async || Ok(MaintenanceClient::new(connect(url, None).await?).snapshot(SnapshotRequest {}).await?);
+    let mut backup = retry("begin a backup", STEP_MAX, begin).await?.into_inner();
+    let mut bytes = 0;
+    while let Some(part) = backup.message().await? {
+        bytes += part.blob.len();
+    }
+    Ok(bytes)
+}
+
+/// The entry of one member in the member list, which is read and changed through another member.
+struct Entry {
+    peer_url: String,
+    through: String,
+}
+
+impl Entry {
+    fn of(cluster: &Cluster, member: usize, through: usize) -> Entry {
+        Entry { peer_url: cluster.members[member].peer_url(), through: cluster.members[through].url.clone() }
+    }
+
+    async fn client(&self) -> Result<ClusterClient<Channel>> {
+        Ok(ClusterClient::new(connect(&self.through, None).await?))
+    }
+
+    async fn read(&self) -> Result<Option<Member>> {
+        let request = within(REQUEST_MAX, MemberListRequest { linearizable: true });
+        let listed = self.client().await?.member_list(request).await?.into_inner();
+        Ok(listed.members.into_iter().find(|listed| listed.peer_ur_ls.contains(&self.peer_url)))
+    }
+
+    async fn id(&self) -> Result<u64> {
+        let found = retry("list the members", STEP_MAX, async || self.read().await).await?;
+        Ok(found.with_context(|| format!("{} is not in the member list", self.peer_url))?.id)
+    }
+
+    async fn remove(&self, id: u64) -> Result<()> {
+        self.client().await?.member_remove(within(REQUEST_MAX, MemberRemoveRequest { id })).await?;
+        Ok(())
+    }
+
+    async fn add(&self, is_learner: bool) -> Result<()> {
+        let request = MemberAddRequest { peer_ur_ls: vec![self.peer_url.clone()], is_learner };
+        self.client().await?.member_add(within(REQUEST_MAX, request)).await?;
+        Ok(())
+    }
+
+    async fn promote(&self, id: u64) -> Result<()> {
+        self.client().await?.member_promote(within(REQUEST_MAX, MemberPromoteRequest { id })).await?;
+        Ok(())
+    }
 }
 
 async fn transfer(cluster: &Cluster, leader: usize, to: usize) -> Result<()> {
-    let target_id = id(cluster, to, leader).await?;
+    let target_id = Entry::of(cluster, to, leader).id().await?;
     let mut maintenance = MaintenanceClient::new(connect(&cluster.members[leader].url, None).await?);
-    maintenance.move_leader(with_deadline(MoveLeaderRequest { target_id })).await?;
+    maintenance.move_leader(within(REQUEST_MAX, MoveLeaderRequest { target_id })).await?;
     Ok(())
 }
 
@@ -130,10 +176,20 @@ async fn replace(
     length: Duration,
     is_learner: bool,
 ) -> Result<Instant> {
-    let removed = id(cluster, victim, through).await?;
-    let mut clients = ClusterClient::new(connect(&cluster.members[through].url, None).await?);
-    let removal = within(CHANGE_MAX, MemberRemoveRequest { id: removed });
-    clients.member_remove(removal).await.context("remove the member")?;
+    let entry = Entry::of(cluster, victim, through);
+    // The first attempts may fail because of bad links. Time limits apply only once the links work again.
+    let id = match entry.read().await {
+        Ok(Some(listed)) => listed.id,
+        _ => {
+            cluster.links().heal();
+            entry.id().await?
+        }
+    };
+    if entry.remove(id).await.is_err() {
+        cluster.links().heal();
+        let is_removed = async || Ok(entry.read().await?.is_none());
+        retry_change("remove the member", STEP_MAX, async || entry.remove(id).await, is_removed).await?;
+    }
     let member = &mut cluster.members[victim];
     member.kill()?;
     std::fs::remove_dir_all(&member.data_dir)?;
@@ -142,8 +198,8 @@ async fn replace(
     // What follows needs the others, so the time that it may take begins when the links work again.
     cluster.links().heal();
     let member = &mut cluster.members[victim];
-    let add = MemberAddRequest { peer_ur_ls: vec![member.peer_url()], is_learner };
-    clients.member_add(within(CHANGE_MAX, add)).await.context("add the member")?;
+    let is_added = async || Ok(entry.read().await?.is_some());
+    retry_change("add the member", STEP_MAX, async || entry.add(is_learner).await, is_added).await?;
     member.set_flag("--initial-cluster-state", "existing");
     if !is_learner {
         member.start_again().await.context("start the new member")?;
@@ -151,10 +207,8 @@ async fn replace(
     }
     // A learner serves no linearizable reads, so it is not ready before it votes.
     member.spawn()?;
-    let (added, begun) = (id(cluster, victim, through).await?, Instant::now());
-    while let Err(refusal) = clients.member_promote(with_deadline(MemberPromoteRequest { id: added })).await {
-        ensure!(begun.elapsed() < PROMOTION_MAX, "the new member cannot be promoted: {}", refusal.message());
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    let id = entry.id().await?;
+    let is_promoted = async || Ok(entry.read().await?.is_some_and(|listed| !listed.is_learner));
+    retry_change("promote the learner", STEP_MAX, async || entry.promote(id).await, is_promoted).await?;
     Ok(lost_at)
 }
