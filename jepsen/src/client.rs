@@ -20,6 +20,7 @@ use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request as Call, Status};
 
+use crate::last_writes::LastWrites;
 use crate::workload;
 use dqlited_checker::history::{Answer, Operation, Outcome, Record, Request, Step, StepResult, Txn};
 
@@ -47,6 +48,8 @@ pub struct Client {
     pub workload: Box<dyn workload::Client>,
     /// Its random choices.
     pub random: fastrand::Rng,
+    /// Where it reports its writes.
+    pub last_writes: LastWrites,
 }
 
 impl Client {
@@ -75,7 +78,9 @@ impl Client {
             });
             self.workload.learn(&request, &outcome);
             let (client, member) = (self.number, self.member);
-            operations.push(Operation { client, member, begun, ended, request, outcome });
+            let operation = Operation { client, member, begun, ended, request, outcome };
+            self.last_writes.note(&operation);
+            operations.push(operation);
             tokio::time::sleep(pause).await;
         }
         operations

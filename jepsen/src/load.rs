@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::compactor::{Compactions, compact};
+use crate::last_writes::LastWrites;
 use crate::observer::Course;
 use crate::watcher::Watcher;
 use crate::workload::Workload;
@@ -30,6 +31,8 @@ pub struct Load {
     clients: Vec<JoinHandle<Vec<Operation>>>,
     watchers: Vec<JoinHandle<Vec<Watch>>>,
     compactor: JoinHandle<Compactions>,
+    /// The latest writes of the clients.
+    pub last_writes: LastWrites,
 }
 
 impl Load {
@@ -43,6 +46,7 @@ impl Load {
     ) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let members = cluster.members.len();
+        let last_writes = LastWrites::new(members);
         let mut random = || fastrand::Rng::with_seed(random.u64(..));
         let clients = (0..members * (CLIENTS_PER_MEMBER + 1)).map(|number| {
             let member = number % members;
@@ -56,6 +60,7 @@ impl Load {
                     _ => (workload.client)(number as u32),
                 },
                 random: random(),
+                last_writes: last_writes.clone(),
             };
             let pause = if number / members == CLIENTS_PER_MEMBER { PROBE_PAUSE } else { PAUSE };
             tokio::spawn(client.run(course.start, pause, stop.clone()))
@@ -75,7 +80,7 @@ impl Load {
         });
         let watchers: Vec<_> = watchers.collect();
         let compactor = tokio::spawn(compact(cluster.urls(), positions.to_vec(), course.start, stop.clone()));
-        Load { stop, clients, watchers, compactor }
+        Load { stop, clients, watchers, compactor, last_writes }
     }
 
     /// Ends the requests, and returns all of them, with the compactions. The watches go on.

@@ -6,6 +6,7 @@ mod compactor;
 mod elle;
 mod files;
 mod interrupt;
+mod last_writes;
 mod load;
 mod mutants;
 mod nemesis;

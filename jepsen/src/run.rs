@@ -21,6 +21,7 @@ use crate::retry::retry;
 use crate::temporary;
 use crate::workload::Workload;
 use dqlited_checker::history::{Fault, History, Operation, Outcome, Request, Settings, Step, Txn};
+use dqlited_checker::recovery;
 
 /// Load before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
@@ -138,7 +139,7 @@ async fn record(plan: &Plan, cluster: &mut Cluster) -> Result<History> {
     }
     let mut load = Load::start(plan.workload, cluster, &course, &observers.positions, &mut random);
     let mut faults = Vec::new();
-    let inflicted = inflict_all(plan, cluster, &mut random, start, &mut faults).await;
+    let inflicted = inflict_all(plan, cluster, &load, &mut random, start, &mut faults).await;
     let (asked, compactions) = load.stop().await?;
     operations.extend(asked);
     let mut history = History {
@@ -255,6 +256,7 @@ fn different_histories(topology: &Topology, followed: &[Followed]) -> Option<Str
 async fn inflict_all(
     plan: &Plan,
     cluster: &mut Cluster,
+    load: &Load,
     random: &mut fastrand::Rng,
     start: Instant,
     faults: &mut Vec<Fault>,
@@ -278,8 +280,13 @@ async fn inflict_all(
             fault.description += &format!(", with {trouble} on all links");
         }
         println!("  {:5.1} s  {}", fault.begun as f64 / 1e9, fault.description);
+        let healed = fault.healed;
         faults.push(fault);
         tokio::time::sleep(Duration::from_millis(random.u64(FAULT_MILLIS))).await;
+        // Otherwise the next fault would count as time of this recovery. The checker reports one that takes too long.
+        if !load.last_writes.wait_for_recovery(healed, recovery::RECOVERY_MAX).await {
+            break;
+        }
     }
     tokio::time::sleep(plan.time.saturating_sub(start.elapsed()).max(QUIET)).await;
     Ok(())

@@ -7,7 +7,7 @@ use crate::Violation;
 use crate::history::{Fault, History};
 
 /// Writes must succeed again after this time, whatever the fault was.
-const RECOVERY_MAX: Duration = Duration::from_secs(30);
+pub const RECOVERY_MAX: Duration = Duration::from_secs(30);
 
 /// The time after one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
