@@ -3,14 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dqlited_proto::etcdserverpb::lease_client::LeaseClient;
 use dqlited_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use dqlited_proto::etcdserverpb::{
-    HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest, StatusRequest, StatusResponse,
-};
+use dqlited_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, StatusRequest, StatusResponse};
 use dqlited_tests::cluster::{Machine, Member, MemberOptions, start_each};
 use dqlited_tests::power::Disk;
 use dqlited_tests::tables::hashes;
@@ -162,26 +160,6 @@ impl Cluster {
         standing(&self.members[member].url, STATUS_MAX).await.map_or(0, |standing| standing.revision)
     }
 
-    /// The hashes of all members at this revision, if they differ.
-    ///
-    /// # Errors
-    /// If a member does not answer.
-    pub async fn different_hashes(&self, revision: i64, within: Duration) -> Result<Option<String>> {
-        let begun = Instant::now();
-        let mut hashes = Vec::new();
-        for member in &self.members {
-            loop {
-                match hash(&member.url, revision).await {
-                    Ok(hash) => break hashes.push(hash),
-                    Err(error) if begun.elapsed() > within => return Err(error.context(member.log())),
-                    Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-                }
-            }
-        }
-        let is_equal = hashes.iter().all(|hash| *hash == hashes[0]);
-        Ok((!is_equal).then(|| format!("the hashes of the members at revision {revision} are {hashes:x?}")))
-    }
-
     /// Stops all members, and compares their databases. Returns what differs.
     ///
     /// # Errors
@@ -201,8 +179,9 @@ impl Cluster {
         let differing =
             tables[0].keys().filter(|table| tables.iter().any(|one| one[*table] != tables[0][*table]));
         let differing: Vec<&str> = differing.copied().collect();
-        Ok((!differing.is_empty())
-            .then(|| format!("the members have different rows in {}", differing.join(", "))))
+        Ok((!differing.is_empty()).then(|| {
+            format!("at the end of the run, the members have different rows in {}", differing.join(", "))
+        }))
     }
 
     async fn end_leases(&self) -> Result<()> {
@@ -237,11 +216,6 @@ impl Cluster {
         }
         Ok(())
     }
-}
-
-async fn hash(url: &str, revision: i64) -> Result<u32> {
-    let mut maintenance = MaintenanceClient::new(connect(url, None).await?);
-    Ok(maintenance.hash_kv(with_deadline(HashKvRequest { revision })).await?.into_inner().hash)
 }
 
 impl ClusterOptions<'_> {

@@ -28,15 +28,23 @@ pub fn check(history: &History, findings: &mut Findings) -> Result<()> {
     match report.valid {
         Valid::True => {}
         Valid::False => {
-            let explained = report.anomalies.values().flatten().next().map(|anomaly| &*anomaly.explanation);
-            let explained: String = explained.unwrap_or_default().chars().take(SHOWN_CHARS).collect();
+            let anomaly = report.anomalies.values().flatten().next();
+            let explained = anomaly.map_or("", |anomaly| &anomaly.explanation);
+            let explained: String = explained.chars().take(SHOWN_CHARS).collect();
+            let at = anomaly.and_then(|anomaly| last_answer(&transactions, &anomaly.ops));
             findings
                 .violations
-                .push(("lists (adya)", Violation { what: format!("{what}: {explained}"), at: None }));
+                .push(("lists (adya)", Violation { what: format!("{what}: {explained}"), at }));
         }
         Valid::Unknown => findings.gaps.push(format!("adya cannot judge the lists: {what}")),
     }
     Ok(())
+}
+
+/// When the last of these transactions ended, which completed the anomaly.
+fn last_answer(transactions: &adya::History, indexes: &[u64]) -> Option<u64> {
+    let involved = transactions.ops.iter().filter(|operation| indexes.contains(&operation.index));
+    involved.filter_map(|operation| u64::try_from(operation.time?).ok()).max()
 }
 
 #[cfg(test)]
@@ -51,7 +59,7 @@ mod tests {
     }
 
     /// Appends 1 and 2 one after the other, then reads this list.
-    fn violations(list: &str) -> Vec<&'static str> {
+    fn violations(list: &str) -> Vec<(&'static str, Option<u64>)> {
         let append = |at, list: &str| {
             operation(at, Txn::of(vec![Step::Put("list0/1".into(), list.into(), 0)]), StepResult::Put)
         };
@@ -61,13 +69,17 @@ mod tests {
         let mut findings = Findings::default();
         check(&History { operations, ..History::default() }, &mut findings).unwrap();
         assert_eq!(findings.gaps, Vec::<String>::new());
-        findings.violations.into_iter().map(|(checker, _)| checker).collect()
+        findings.violations.into_iter().map(|(checker, violation)| (checker, violation.at)).collect()
     }
 
     #[test]
-    fn a_lost_element_is_found() {
-        assert_eq!(violations("1 2#b"), Vec::<&str>::new());
-        assert_eq!(violations("1#a"), ["lists (adya)"], "2 was acknowledged");
-        assert_eq!(violations("2 1#b"), ["lists (adya)"], "1 was acknowledged before 2 was written");
+    fn a_lost_element_is_found_with_its_time() {
+        assert_eq!(violations("1 2#b"), []);
+        assert_eq!(violations("1#a"), [("lists (adya)", Some(10))], "2 was acknowledged");
+        assert_eq!(
+            violations("2 1#b"),
+            [("lists (adya)", Some(6))],
+            "1 was acknowledged before 2 was written"
+        );
     }
 }

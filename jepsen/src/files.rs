@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
+use dqlited_checker::Violation;
 use dqlited_checker::history::{
     Change, Fault, History, Leader, Operation, Outcome, Settings, Step, StepResult, Watch, payload, write_id,
 };
@@ -32,6 +33,7 @@ enum Line {
     Seen(i64, u64),
     Compaction(i64),
     Disagreement(String),
+    DisagreementAt(String, u64),
     BrokenOff,
 }
 
@@ -88,7 +90,10 @@ fn write_lines(file: &mut impl Write, history: &History) -> Result<()> {
         .chain(history.watches.iter().cloned().map(Line::Watch))
         .chain(history.seen.iter().map(|(revision, at)| Line::Seen(*revision, *at)))
         .chain(history.compactions.iter().copied().map(Line::Compaction))
-        .chain(history.disagreements.iter().cloned().map(Line::Disagreement))
+        .chain(history.disagreements.iter().cloned().map(|Violation { what, at }| match at {
+            Some(at) => Line::DisagreementAt(what, at),
+            None => Line::Disagreement(what),
+        }))
         .chain(history.is_broken_off.then_some(Line::BrokenOff));
     for line in lines {
         serde_json::to_writer(&mut *file, &line)?;
@@ -114,7 +119,8 @@ fn read_lines(file: impl BufRead) -> Result<History> {
             Line::Watch(watch) => history.watches.push(watch),
             Line::Seen(revision, at) => history.seen.push((revision, at)),
             Line::Compaction(revision) => history.compactions.push(revision),
-            Line::Disagreement(what) => history.disagreements.push(what),
+            Line::Disagreement(what) => history.disagreements.push(Violation { what, at: None }),
+            Line::DisagreementAt(what, at) => history.disagreements.push(Violation { what, at: Some(at) }),
             Line::BrokenOff => history.is_broken_off = true,
         }
     }
@@ -244,7 +250,7 @@ mod tests {
     fn both_formats_give_back_the_whole_history() {
         let mut history = simulated::history(&mut fastrand::Rng::with_seed(1), 200);
         history.leaders.push(Leader { at: 1, member: 2, term: 3 });
-        history.disagreements.push("hashes".into());
+        history.disagreements.extend([None, Some(7)].map(|at| Violation { what: "hashes".into(), at }));
         history.seen.push((2, 5));
         history.compactions.push(3);
         history.is_broken_off = true;

@@ -3,6 +3,7 @@
 mod client;
 mod cluster;
 mod compactor;
+mod differences;
 mod elle;
 mod files;
 mod interrupt;

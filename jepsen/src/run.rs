@@ -13,15 +13,16 @@ use dqlited_wan::{Links, Topology};
 
 use crate::client::{ask_within, connect};
 use crate::cluster::{Cluster, ClusterOptions, Place};
+use crate::differences;
 use crate::interrupt;
 use crate::load::Load;
 use crate::nemesis::{self, Kind, Nemesis};
-use crate::observer::{Course, Followed, Observers};
+use crate::observer::{Course, Observers};
 use crate::retry::retry;
 use crate::temporary;
 use crate::workload::Workload;
 use dqlited_checker::history::{Fault, History, Operation, Outcome, Request, Settings, Step, Txn};
-use dqlited_checker::recovery;
+use dqlited_checker::{Violation, recovery};
 
 /// Load before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
@@ -151,16 +152,18 @@ async fn record(plan: &Plan, cluster: &mut Cluster) -> Result<History> {
         ..History::default()
     };
     let finished = match inflicted {
-        Ok(()) => finish(plan, cluster, observers, load, &course, &mut history).await,
+        Ok(()) => finish(cluster, observers, load, &course, &mut history).await,
         Err(error) => Err(error),
     };
     history.operations.sort_by_key(|operation| operation.ended);
+    history.disagreements.extend(cluster.panics().into_iter().map(|what| Violation { what, at: None }));
     match finished {
         Ok(()) => {}
         Err(error) if is_of_runner(&error) => return Err(error),
         // A cluster that does not answer any more, or a member that does not start again, is a result.
         Err(error) => {
-            history.disagreements.push(format!("{error:#}"));
+            let at = history.operations.last().map(|operation| operation.ended);
+            history.disagreements.push(Violation { what: format!("{error:#}"), at });
             history.is_broken_off = true;
         }
     }
@@ -177,7 +180,6 @@ fn is_of_runner(error: &anyhow::Error) -> bool {
 
 /// Waits until everything has arrived, and compares the members.
 async fn finish(
-    plan: &Plan,
     cluster: &mut Cluster,
     observers: Observers,
     load: Load,
@@ -189,16 +191,18 @@ async fn finish(
     history.leaders = observed.leaders;
     history.watches = load.watches(RECOVERY_MAX).await?;
     history.watches.iter_mut().for_each(|watch| watch.forget_after(end));
-    history.disagreements.extend(cluster.panics());
-    history.disagreements.extend(different_histories(plan.topology, &observed.followed));
-    history.disagreements.extend(cluster.different_hashes(end, RECOVERY_MAX).await?);
-    history.disagreements.extend(cluster.different_tables().await?);
     let mut seen: BTreeMap<i64, u64> = BTreeMap::new();
     for (revision, at) in observed.followed.iter().flat_map(|followed| &followed.seen) {
         let first = seen.entry(*revision).or_insert(*at);
         *first = *at.min(first);
     }
     history.seen = seen.into_iter().collect();
+    history.disagreements.extend(differences::of_watches(history, &observed.followed));
+    let hashes = async |revision| differences::hashes(&cluster.urls(), revision).await;
+    let different = differences::of_hashes(history, end, hashes).await?;
+    history.disagreements.extend(different);
+    let at = history.time_of(end);
+    history.disagreements.extend(cluster.different_tables().await?.map(|what| Violation { what, at }));
     history.changes =
         observed.followed.into_iter().next().map(|followed| followed.changes).unwrap_or_default();
     Ok(())
@@ -239,17 +243,6 @@ async fn write_end(url: &str, operations: &mut Vec<Operation>, course: &Course) 
     retry("write after the end", RECOVERY_MAX, async || ask_once(url, put("#after".into()), start).await)
         .await?;
     Ok(revision)
-}
-
-/// The first difference between the histories that the watches of the members have delivered.
-fn different_histories(topology: &Topology, followed: &[Followed]) -> Option<String> {
-    let first = &followed[0].changes;
-    followed.iter().zip(topology.members).skip(1).find_map(|(Followed { changes, .. }, name)| {
-        let differs = |place: &usize| first.get(*place) != changes.get(*place);
-        let place = (0..first.len().max(changes.len())).find(differs)?;
-        let (one, other) = (first.get(place), changes.get(place));
-        Some(format!("the watches of {} and {name} differ: {one:?} and {other:?}", topology.members[0]))
-    })
 }
 
 /// Inflicts the faults of the nemesis in random order, each at least once if the time is long enough.

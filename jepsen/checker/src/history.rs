@@ -4,6 +4,8 @@ mod display;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Violation;
+
 /// A recorded run. All times are nanoseconds since its start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct History {
@@ -26,7 +28,7 @@ pub struct History {
     /// The revisions up to which a compaction was requested.
     pub compactions: Vec<i64>,
     /// What differs between the members at the end, and panics in their logs.
-    pub disagreements: Vec<String>,
+    pub disagreements: Vec<Violation>,
     /// The cluster did not serve until the end, so that `changes` are missing.
     pub is_broken_off: bool,
 }
@@ -241,6 +243,14 @@ pub struct Leader {
 
 /// The keys with which a client at each member measures how long nobody can write there.
 pub const PROBES: &str = "availability/";
+
+impl History {
+    /// When a watch first delivered this revision, or the next one if none delivered it.
+    pub fn time_of(&self, revision: i64) -> Option<u64> {
+        let place = self.seen.partition_point(|(seen, _)| *seen < revision);
+        self.seen.get(place).map(|(_, at)| *at)
+    }
+}
 
 impl Txn {
     /// A transaction without comparisons.

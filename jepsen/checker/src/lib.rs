@@ -20,6 +20,8 @@ pub mod watches;
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::history::History;
 use crate::linearizability::Found;
 use crate::outages::Outage;
@@ -30,7 +32,7 @@ use crate::revisions::Counts;
 const SEARCH_MAX: Duration = Duration::from_secs(60);
 
 /// A promise that was broken.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
     /// What was found.
     pub what: String,
@@ -98,8 +100,8 @@ pub fn check(history: &History) -> Findings {
         outages: outages::outages(history),
         ..Findings::default()
     };
-    for what in &history.disagreements {
-        findings.violations.push(("members", Violation { what: what.clone(), at: None }));
+    for violation in &history.disagreements {
+        findings.violations.push(("members", violation.clone()));
     }
     if let Err(violation) = leaders::check(history) {
         findings.violations.push(("members", violation));

@@ -129,7 +129,7 @@ impl<'h> Order<'h> {
         for changes in self.history.changes.chunk_by(|one, next| one.revision == next.revision) {
             if changes[0].revision != current + 1 {
                 let what = format!("revision {} follows {current}", changes[0].revision);
-                return Err(Violation { what, at: None });
+                return Err(Violation { what, at: self.history.time_of(current + 1) });
             }
             current += 1;
             if let Some(place) = self.writer(changes, &replay)? {
@@ -163,7 +163,7 @@ impl<'h> Order<'h> {
         };
         let Some(writer) = self.writers.get(write_id(value).unwrap_or(value)).copied() else {
             let what = format!("nobody has asked for the value {value:?} at revision {revision}");
-            return Err(Violation { what, at: None });
+            return Err(Violation { what, at: self.history.time_of(revision) });
         };
         let operation = &self.history.operations[writer];
         if let Some(earlier) = self.written[writer] {
@@ -196,7 +196,10 @@ impl<'h> Order<'h> {
         });
         fitting.min_by_key(|place| self.history.operations[*place].begun).ok_or_else(|| {
             let (key, revision) = (&changes[0].key, changes[0].revision);
-            Violation { what: format!("nobody has asked to delete {key} at revision {revision}"), at: None }
+            Violation {
+                what: format!("nobody has asked to delete {key} at revision {revision}"),
+                at: self.history.time_of(revision),
+            }
         })
     }
 

@@ -28,8 +28,7 @@ fn check_one(history: &History, previous: &[Option<&Record>], watch: &Watch) -> 
         let (prefix, start, member) = (&watch.prefix, watch.start, watch.member);
         let what = format!("{what}, in a watch of {prefix:?} from revision {start} at member {member}");
         // The history has no times of messages, but of revisions.
-        let place = history.seen.partition_point(|(revision, _)| *revision < last_seen.get());
-        Err(Violation { what, at: history.seen.get(place).map(|(_, at)| *at) })
+        Err(Violation { what, at: history.time_of(last_seen.get()) })
     };
     let is_watched = |(_, change): &(usize, &Change)| {
         change.key.starts_with(&watch.prefix) && change.revision >= watch.start
