@@ -1,5 +1,5 @@
 //! The files of a run: `history.bin` for this program, `history.jsonl` for people and regressions, `history.edn` for
-//! Elle and Knossos.
+//! Elle and Knossos, and `nemesis.log`.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -20,6 +20,8 @@ pub const BINARY: &str = "history.bin";
 pub const JSON_LINES: &str = "history.jsonl";
 /// The operations for Jepsen's checkers.
 pub const EDN: &str = "history.edn";
+/// The seed and the faults, for people.
+const NEMESIS_LOG: &str = "nemesis.log";
 
 /// A line of the JSON file.
 #[derive(Serialize, Deserialize)]
@@ -37,7 +39,7 @@ enum Line {
     BrokenOff,
 }
 
-/// Writes all three files into the folder of a run.
+/// Writes all files into the folder of a run.
 ///
 /// # Errors
 /// Those of the disk.
@@ -52,6 +54,8 @@ pub fn write(folder: &Path, history: &History) -> Result<()> {
     lines.flush()?;
     let path = folder.join(EDN);
     std::fs::write(&path, edn(&history.operations)).with_context(|| path.display().to_string())?;
+    let path = folder.join(NEMESIS_LOG);
+    std::fs::write(&path, nemesis_log(history)).with_context(|| path.display().to_string())?;
     // Last, so that it is newer than the others unless somebody has changed them.
     let mut binary = create(BINARY)?;
     bincode::serde::encode_into_std_write(history, &mut binary, bincode::config::standard())?;
@@ -78,6 +82,16 @@ pub fn read(path: &Path) -> Result<History> {
         format!("{}: expected the folder of a run, or a file in JSON lines", lines.display())
     })?;
     read_lines(BufReader::new(file)).with_context(|| lines.display().to_string())
+}
+
+fn nemesis_log(history: &History) -> String {
+    let mut log = format!("nemesis {}, seed {}\n", history.settings.nemesis, history.settings.seed);
+    for fault in &history.faults {
+        let (begun, healed) = (fault.begun as f64 / 1e9, fault.healed as f64 / 1e9);
+        let effect = if fault.has_happened { "" } else { " (no effect)" };
+        log += &format!("{begun:.3} s to {healed:.3} s: {}{effect}\n", fault.description);
+    }
+    log
 }
 
 fn write_lines(file: &mut impl Write, history: &History) -> Result<()> {
@@ -273,6 +287,25 @@ mod tests {
         std::fs::remove_file(folder.path().join(BINARY)).unwrap();
         assert_eq!(read(folder.path()).unwrap(), history);
         assert!(read(&folder.path().join("missing")).is_err());
+    }
+
+    #[test]
+    fn the_nemesis_log_has_the_seed_and_the_faults() {
+        let fault = Fault {
+            kind: "kill".into(),
+            description: "kill: a".into(),
+            members: vec![0],
+            begun: 1_000_000_000,
+            healed: 2_500_000_000,
+            has_happened: true,
+            must_change_leader: false,
+            lost_at: None,
+        };
+        let settings = Settings { nemesis: "kill".into(), seed: 7, ..Settings::default() };
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), &History { settings, faults: vec![fault], ..History::default() }).unwrap();
+        let log = std::fs::read_to_string(folder.path().join(NEMESIS_LOG)).unwrap();
+        assert_eq!(log, "nemesis kill, seed 7\n1.000 s to 2.500 s: kill: a\n");
     }
 
     #[test]
