@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use dqlited_checker::history::{Answer, Change, History, Operation, Settings};
     use dqlited_checker::replay::Replay;
-    use dqlited_checker::{bank, revisions, sets};
+    use dqlited_checker::{bank, locks, revisions, sets};
 
     /// Runs the clients of a workload in turn on a store in memory.
     fn run(workload: &Workload, seed: u64, operations: u64) -> History {
@@ -208,6 +208,7 @@ mod tests {
             assert!(
                 bank::check(&history).is_ok() && (workload.name != "set" || sets::check(&history).is_ok())
             );
+            assert_eq!(locks::check(&history), Ok(()));
             // Enough operations change what others have written.
             let mut keys: HashMap<&str, usize> = HashMap::new();
             history.changes.iter().for_each(|change| *keys.entry(&change.key).or_default() += 1);
