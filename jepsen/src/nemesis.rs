@@ -201,7 +201,7 @@ pub async fn inflict(
         Kind::Process(failure) => process::inflict(failure, cluster, length, random).await?,
         Kind::Disk(defect) => disk::inflict(defect, cluster, length, random).await?,
         Kind::Operator(task) => operator::inflict(task, cluster, length, random).await?,
-        Kind::Snapshot => snapshot::inflict(cluster, random).await,
+        Kind::Snapshot => snapshot::inflict(cluster, length, random).await,
         Kind::Clock => clock::inflict(cluster, length, random).await?,
     };
     Ok(Fault {

@@ -14,8 +14,9 @@ use crate::client::{connect, record};
 use crate::cluster::standing;
 use dqlited_checker::history::{Change, Leader};
 
-/// How long a watch may get nothing although changes are missing.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+/// How long a watch may get nothing although changes are missing. A cut during a snapshot can last 90 s, and its
+/// recovery 30 s.
+const SILENCE_MAX: Duration = Duration::from_secs(150);
 /// Pause after a failed connection.
 const CONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// How long a paused member may delay the question for the leader.

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use dqlited_wan::Links;
+
 use crate::cluster::Cluster;
 use crate::nemesis::{Effect, names};
 
@@ -22,24 +24,18 @@ const CUTS: usize = 2;
 const SENDING: &str = "sending a snapshot";
 const RECEIVED: &str = "snapshot received";
 
-/// Isolates a follower until it has missed enough, and then again whenever a snapshot is on its way.
-pub async fn inflict(cluster: &Cluster, random: &mut fastrand::Rng) -> Effect {
+/// Isolates a follower until it has missed enough, and then again for `length` whenever a snapshot is on its way.
+pub async fn inflict(cluster: &Cluster, length: Duration, random: &mut fastrand::Rng) -> Effect {
     let leader = cluster.leader().await.unwrap_or(0);
     let count = cluster.members.len();
     let followers: Vec<usize> = (0..count).filter(|member| *member != leader).collect();
     let victim = followers[random.usize(..followers.len())];
     let links = cluster.links();
     let others = || (0..count).filter(|other| *other != victim);
-    let isolate = || {
-        for other in others() {
-            links.cut(victim, other);
-            links.cut(other, victim);
-        }
-    };
     let sent = || cluster.members.iter().map(|member| member.log().matches(SENDING).count()).sum::<usize>();
     let received = || cluster.members[victim].log().matches(RECEIVED).count();
     let (before, first) = (received(), cluster.revision(leader).await);
-    isolate();
+    isolate(links, victim);
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE && cluster.revision(leader).await < first + MISSED_ENTRIES {
         tokio::time::sleep(CHECK_PAUSE).await;
@@ -49,10 +45,13 @@ pub async fn inflict(cluster: &Cluster, random: &mut fastrand::Rng) -> Effect {
         let begun = sent();
         links.heal();
         others().for_each(|other| links.change(other, victim, |link| link.rate = Some(RATE)));
-        let is_on_its_way = until(|| sent() > begun).await;
+        let is_on_its_way = until(|| sent() > begun || received() > before).await;
         tokio::time::sleep(Duration::from_millis(random.u64(BEGUN))).await;
-        isolate();
-        cuts += usize::from(is_on_its_way && received() == before);
+        if received() > before {
+            break;
+        }
+        let has_lost_packets = interrupt(links, victim, length).await;
+        cuts += usize::from(is_on_its_way && has_lost_packets && received() == before);
     }
     links.heal();
     let has_arrived = until(|| received() > before).await;
@@ -65,6 +64,21 @@ pub async fn inflict(cluster: &Cluster, random: &mut fastrand::Rng) -> Effect {
     }
 }
 
+fn isolate(links: &Links, victim: usize) {
+    for other in (0..links.topology().members.len()).filter(|other| *other != victim) {
+        links.cut(victim, other);
+        links.cut(other, victim);
+    }
+}
+
+/// Isolates a member, and waits for `length`. Returns whether a packet was lost.
+async fn interrupt(links: &Links, victim: usize, length: Duration) -> bool {
+    isolate(links, victim);
+    let before = links.disturbed();
+    tokio::time::sleep(length).await;
+    links.disturbed() > before
+}
+
 /// Waits until something has happened. Returns whether it has.
 async fn until(has_happened: impl Fn() -> bool) -> bool {
     let begun = Instant::now();
@@ -75,4 +89,18 @@ async fn until(has_happened: impl Fn() -> bool) -> bool {
         tokio::time::sleep(CHECK_PAUSE).await;
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use dqlited_wan::Topology;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_cut_lasts_and_counts_only_if_it_loses_a_packet() {
+        let (links, begun) = (Links::new(Topology::find("lan").unwrap()), Instant::now());
+        assert!(!interrupt(&links, 1, CHECK_PAUSE).await);
+        assert!(begun.elapsed() >= CHECK_PAUSE);
+    }
 }
