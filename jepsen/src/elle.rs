@@ -14,6 +14,8 @@ use crate::files;
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 /// An explanation names every transaction of a cycle. This much of it is shown.
 const SHOWN_CHARS: usize = 600;
+/// Reasons for which `adya` checks nothing. Unless it is asked for them, it calls such a history valid.
+const MALFORMED: [&str; 2] = ["unexpected-txn-micro-op-types", "duplicate-appends"];
 
 /// Adds what it finds in a history of the workload `append`.
 ///
@@ -22,12 +24,13 @@ const SHOWN_CHARS: usize = 600;
 pub fn check(history: &History, findings: &mut Findings) -> Result<()> {
     let edn = files::edn(&history.operations);
     let transactions = adya::History::from_edn(&edn).context("read the operations as Jepsen's EDN")?;
-    let options = Opts { timeout: SEARCH_MAX, ..Opts::default() };
+    let options =
+        Opts { timeout: SEARCH_MAX, anomalies: MALFORMED.map(String::from).into(), ..Opts::default() };
     let report = adya::check(&transactions, Workload::ListAppend, &options);
     let what = report.anomaly_types.join(", ");
     match report.valid {
         Valid::True => {}
-        Valid::False => {
+        Valid::False if !MALFORMED.contains(&what.as_str()) => {
             let anomaly = report.anomalies.values().flatten().next();
             let explained = anomaly.map_or("", |anomaly| &anomaly.explanation);
             let explained: String = explained.chars().take(SHOWN_CHARS).collect();
@@ -36,7 +39,7 @@ pub fn check(history: &History, findings: &mut Findings) -> Result<()> {
                 .violations
                 .push(("lists (adya)", Violation { what: format!("{what}: {explained}"), at }));
         }
-        Valid::Unknown => findings.gaps.push(format!("adya cannot judge the lists: {what}")),
+        Valid::False | Valid::Unknown => findings.gaps.push(format!("adya cannot judge the lists: {what}")),
     }
     Ok(())
 }
@@ -58,18 +61,31 @@ mod tests {
         Operation { client: 1, member: 0, begun: at, ended: at + 1, request: Request::Txn(txn), outcome }
     }
 
+    fn put(at: u64, key: &str, value: &str) -> Operation {
+        operation(at, Txn::of(vec![Step::Put(key.into(), value.into(), 0)]), StepResult::Put)
+    }
+
     /// Appends 1 and 2 one after the other, then reads this list.
     fn violations(list: &str) -> Vec<(&'static str, Option<u64>)> {
-        let append = |at, list: &str| {
-            operation(at, Txn::of(vec![Step::Put("list0/1".into(), list.into(), 0)]), StepResult::Put)
-        };
+        let append = |at, list| put(at, "list0/1", list);
         let record = Record { key: "list0/1".into(), value: list.into(), ..Record::default() };
         let read = operation(9, Txn::of(vec![Step::Get("list0/1".into())]), StepResult::Read(vec![record]));
-        let operations = vec![append(1, "1#a"), append(5, "1 2#b"), read];
+        // Every real run also has writes to other keys.
+        let operations = vec![append(1, "1#a"), append(5, "1 2#b"), read, put(11, "availability/1", "#c")];
         let mut findings = Findings::default();
         check(&History { operations, ..History::default() }, &mut findings).unwrap();
         assert_eq!(findings.gaps, Vec::<String>::new());
         findings.violations.into_iter().map(|(checker, violation)| (checker, violation.at)).collect()
+    }
+
+    #[test]
+    fn a_history_that_adya_cannot_check_is_not_right() {
+        for key in ["list0/1", "register"] {
+            let operations = vec![put(1, key, "1#a"), put(5, key, "1#b")];
+            let mut findings = Findings::default();
+            check(&History { operations, ..History::default() }, &mut findings).unwrap();
+            assert_eq!(findings.verdict(), dqlited_checker::Verdict::Unknown, "{key}");
+        }
     }
 
     #[test]

@@ -145,7 +145,8 @@ fn read_lines(file: impl BufRead) -> Result<History> {
 }
 
 /// Each operation as a transaction of Elle: `[:w key value]`, `[:r key value]`, or `[:append key element]` and
-/// `[:r key [elements]]` for lists. Keys that may disappear are left out, because Elle has no deletions.
+/// `[:r key [elements]]` for lists. Keys that may disappear are left out, because Elle has no deletions. If there are
+/// lists, all other keys are left out, because Elle cannot check a mix of both.
 pub fn edn(operations: &[Operation]) -> String {
     let steps =
         operations.iter().filter_map(Operation::txn).flat_map(|txn| txn.success.iter().chain(&txn.failure));
@@ -156,12 +157,13 @@ pub fn edn(operations: &[Operation]) -> String {
             _ => None,
         })
         .collect();
+    let has_lists = operations.iter().filter_map(micro_operations).flatten().any(|step| step.is_of_list());
     let mut processes = Processes::default();
     let mut events = Vec::new();
     for operation in operations {
         let process = processes.of(operation);
         let Some(steps) = micro_operations(operation) else { continue };
-        if steps.iter().any(|step| vanishing.contains(&*step.key)) {
+        if steps.iter().any(|step| vanishing.contains(&*step.key) || (has_lists && !step.is_of_list())) {
             continue;
         }
         let kind = match operation.outcome {
@@ -213,6 +215,10 @@ struct Micro {
 }
 
 impl Micro {
+    fn is_of_list(&self) -> bool {
+        self.key.starts_with("list")
+    }
+
     fn text(&self, is_answered: bool) -> String {
         let value = if self.function == "r" && !is_answered { "nil" } else { &self.value };
         format!("[:{} {:?} {value}]", self.function, self.key)
