@@ -10,6 +10,7 @@ use dqlited_proto::etcdserverpb::lease_client::LeaseClient;
 use dqlited_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use dqlited_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, StatusRequest, StatusResponse};
 use dqlited_tests::cluster::{Machine, Member, MemberOptions, start_each};
+use dqlited_tests::fake_clock;
 use dqlited_tests::power::Disk;
 use dqlited_tests::tables::hashes;
 use dqlited_wan::network::{Network, client_address, member_address};
@@ -20,7 +21,6 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use crate::client::{ask, connect, with_deadline};
-use crate::nemesis::clock;
 use crate::retry::retry;
 use dqlited_checker::history::{Request, Step, Txn};
 
@@ -229,7 +229,7 @@ impl ClusterOptions<'_> {
             options.environment.push(("DQLITED_PLANTED_BUG".into(), self.bug.into()));
         }
         if self.has_clocks {
-            options.environment.extend(clock::environment(folder)?);
+            options.environment.extend(fake_clock::environment(folder)?);
         }
         // The proxies know a member by its address.
         options.flags.push("--experimental-set-member-localaddr".into());

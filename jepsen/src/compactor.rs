@@ -1,4 +1,4 @@
-//! Compacts the history now and then, as kube-apiserver does: whoever updates a certain key may do it.
+//! Compacts the history now and then, as kube-apiserver does: the client that updates a certain key may do it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

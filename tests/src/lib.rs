@@ -4,6 +4,7 @@ pub mod acknowledged;
 pub mod api;
 pub mod cluster;
 pub mod differential;
+pub mod fake_clock;
 pub mod not_run;
 pub mod power;
 pub mod recording;

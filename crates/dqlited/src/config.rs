@@ -225,7 +225,7 @@ fn log_format(name: &str) -> Option<LogFormat> {
     }
 }
 
-/// Like in etcd, whoever sets the client listeners must also say under which URLs clients reach them.
+/// Like in etcd, a user who sets the client listeners must also say under which URLs clients reach them.
 fn check_client_urls_are_advertised(settings: &Settings) -> Result<(), Failure> {
     if !settings.is_given("listen-client-urls") || settings.is_given("advertise-client-urls") {
         return Ok(());
@@ -241,7 +241,7 @@ fn check_client_urls_are_advertised(settings: &Settings) -> Result<(), Failure> 
         .hint(format!("add --advertise-client-urls={advertised}{when}")))
 }
 
-/// Without TLS and without users, whoever can connect may do everything.
+/// Without TLS and without users, anyone who can connect may do everything.
 fn warn_about_open_urls<'u>(
     client: impl Iterator<Item = &'u Url>,
     cluster: &'u Cluster,

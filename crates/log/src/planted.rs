@@ -21,3 +21,7 @@ pub enum PlantedBug {
     /// A vote is completed before it is synced (M40, rule D1).
     VoteWithoutSync,
 }
+
+/// M43: with one of these salts, checksums do not depend on the bytes. Only this crate's own tests have this bug.
+#[cfg(test)]
+pub(crate) const BLIND_SALTS: std::ops::Range<u64> = 0xb11d << 48..(0xb11d << 48) + (1 << 20);

@@ -57,6 +57,10 @@ pub enum Bug {
     HalfIsQuorum,
     /// M42: a snapshot lacks its last revision.
     SnapshotLacksLastRevision,
+    /// M44: a stand-by gets its vote before the member that it replaces loses its own.
+    PromoteFirst,
+    /// M45: the leader does not note that a member is about to stop.
+    StopIsNotNoted,
     /// M27: the entries of a lost SQLite transaction are not executed again (rule D5).
     NoReapply,
 }

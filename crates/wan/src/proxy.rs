@@ -37,7 +37,7 @@ pub async fn run(links: Arc<Links>, listener: TcpListener, target: Target) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                // Whoever is no member is not delayed.
+                // A caller that is no member is not delayed.
                 let from =
                     target.members.iter().position(|member| *member == from.ip()).unwrap_or(target.member);
                 tokio::spawn(carry(links.clone(), stream, from, target.clone()));

@@ -447,7 +447,7 @@ fn an_error_with_another_code_or_text_is_found() {
     assert!(reported(Ok(Answer::Put(Default::default()))).is_some());
 }
 
-/// Every error in the table of `crates/etcd/src/status/tests.rs` must have a coverage row. Whoever adds an
+/// Every error in the table of `crates/etcd/src/status/tests.rs` must have a coverage row. Anyone who adds an
 /// error there decides here how it is compared with etcd.
 #[test]
 fn every_error_of_dqlited_is_compared_with_etcd_or_assigned_to_another_test() {

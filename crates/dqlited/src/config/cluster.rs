@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     /// The peer URLs without TLS that other machines can use. The peer port of a single member needs
-    /// protection too: whoever can connect to it could join the cluster or impersonate a member.
+    /// protection too: anyone who can connect to it could join the cluster or impersonate a member.
     pub fn open_urls(&self) -> impl Iterator<Item = &Url> {
         self.listen_peer.iter().filter(|url| !url.is_secure && !url.is_local())
     }

@@ -89,7 +89,7 @@ impl Trust {
         let refusal = |error| self.refusal(error, &certificate, &others);
         let parsed = EndEntityCert::try_from(&last_readable).map_err(refusal)?;
 
-        // A certificate in the file is trusted whoever has issued it.
+        // A certificate in the file is trusted regardless of its issuer.
         if self.trusted.iter().any(|trusted| trusted.der == *last) {
             return match certificate.check_use(now, purpose) {
                 Ok(()) => Ok(last_readable),

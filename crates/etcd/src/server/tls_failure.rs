@@ -17,7 +17,7 @@ pub fn refusal(error: &io::Error) -> Option<String> {
     })
 }
 
-/// Why a handshake failed, whoever ended it.
+/// Why a handshake failed, on either side.
 pub fn describe(error: &io::Error) -> String {
     refusal(error).unwrap_or_else(|| error.to_string())
 }

@@ -1,11 +1,14 @@
 //! The crash tests find each planted bug; without a bug the same cases pass.
 
+use std::sync::{Arc, Mutex};
+
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
 use super::crash::case;
 use super::model::{Case, End, Life, Step, run_case};
 use super::small;
+use crate::planted::BLIND_SALTS;
 use crate::{LogOptions, PlantedBug};
 
 /// Number of cases to try. They are the same in each run.
@@ -84,4 +87,14 @@ fn a_vote_that_is_not_synced_is_found() {
 #[test]
 fn a_vote_that_overtakes_appends_is_found() {
     assert_found(PlantedBug::VoteOvertakesAppends, &random_cases());
+}
+
+#[test]
+fn a_torn_tail_that_no_checksum_covers_is_found() {
+    let salts = Mutex::new(BLIND_SALTS);
+    let options =
+        LogOptions { salt_source: Some(Arc::new(move || salts.lock().unwrap().next().unwrap())), ..small() };
+    let cases = cut_tails();
+    assert!(cases.iter().any(|case| run_case(case, &options).is_ok()), "the bug needs a torn write");
+    assert!(cases.iter().any(|case| run_case(case, &options).is_err()));
 }

@@ -19,6 +19,7 @@ use crate::consensus::raft::{CHANGE_TIMEOUT, CurrentMembership};
 use crate::data_dir::identity::KnownMember;
 use crate::membership::members::Members;
 use crate::membership::plan::{Change, Desired, next_change};
+use crate::planted::Bug;
 use crate::protocol::quorum::Quorum;
 use crate::read::error::ReadFailure;
 use crate::read::reads::Barrier;
@@ -116,6 +117,9 @@ impl Members {
         let has_contact =
             |voters: &BTreeSet<MemberId>| self.elections.has_contact_with(&Quorum::of_voters(voters.clone()));
         let change = match self.better_voters(desired, &current) {
+            Some(better) if self.context.has(Bug::PromoteFirst) && !better.is_subset(&voters) => {
+                Some(Change::SetVoters(&better | &voters))
+            }
             Some(better) => Some(Change::SetVoters(better)),
             None => next_change(desired, &current.membership, own, has_caught_up, has_contact),
         };

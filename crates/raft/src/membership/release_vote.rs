@@ -10,6 +10,7 @@ use dqlited_store::MemberId;
 use tonic::{Code, Status};
 
 use crate::membership::members::Members;
+use crate::planted::Bug;
 use crate::protocol::types::Membership;
 use crate::transport::peers::Lane;
 
@@ -63,13 +64,29 @@ impl Members {
             return Err(Status::unavailable("this member does not lead"));
         }
         let until = self.context.now() + TIMEOUT;
-        self.presence().note_stop(member, self.context.now());
+        if !self.context.has(Bug::StopIsNotNoted) {
+            self.presence().note_stop(member, self.context.now());
+        }
+        // A leader that was just elected has not heard the stand-bys yet, and would find no better choice.
+        let heard_by = self.context.now() + self.elections.timers().election_timeout();
+        while self.awaits_stand_by() && self.context.now() < heard_by {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
         // The change itself is made where all changes are made.
         self.changed.notify_one();
         while self.elections.leads() && self.will_lose_vote(member).await && self.context.now() < until {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Whether a stand-by has not answered this leader's heartbeats and entries.
+    fn awaits_stand_by(&self) -> bool {
+        let Some(contact) = self.elections.quorum_contact() else { return false };
+        let has_answered = |member| {
+            contact.has_answer_of(member, self.context.now()) && self.consensus.matched(member).is_some()
+        };
+        !self.desired().voters.difference(&self.consensus.quorum().voters()).copied().all(has_answered)
     }
 
     /// Whether a member has a vote that this leader is about to take from it.

@@ -74,7 +74,10 @@ impl GuardedService {
                 self.for_members.call(request).await
             }
             Err(refusal) => {
-                connection.refused(refusal.message());
+                // Unavailable: this member is starting or stopping, which is not the fault of the caller.
+                if refusal.code() != Code::Unavailable {
+                    connection.refused(refusal.message());
+                }
                 // Before the check ends: otherwise the connection would end because of what this call has sent.
                 drop(open);
                 drop(checking);

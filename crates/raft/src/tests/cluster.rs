@@ -145,7 +145,7 @@ pub(super) struct Cluster {
     /// The election timeout. Default: 500 ms.
     election_timeout: Option<Duration>,
     /// The environment of all members, apart from the network.
-    environment: Environment,
+    pub(super) environment: Environment,
     /// Whether each member presents a certificate that names its host.
     has_tls: bool,
     /// `--voters` of all members, which then also have a site.

@@ -8,13 +8,20 @@ use dqlited_store::command::RemoveMember;
 use super::cluster::{Cluster, initial};
 use super::membership::{add, change};
 use super::*;
-use crate::MemberChange;
+use crate::protocol::entry::decode_membership;
+use crate::protocol::quorum::Quorum;
+use crate::{Environment, MemberChange};
 
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Members that joined one after another, and choose three voters.
 async fn grown(count: usize) -> Cluster {
+    grown_in(Environment::default(), count).await
+}
+
+async fn grown_in(environment: Environment, count: usize) -> Cluster {
     let mut cluster = Cluster::empty();
+    cluster.environment = environment;
     cluster.voters_max = 3;
     let (first, _) = cluster.start_member(initial(1), vec![initial(1)], false).await.unwrap();
     cluster.nodes.insert(first.member_id(), first.clone());
@@ -89,4 +96,35 @@ async fn of_two_members_both_vote_and_either_can_be_removed() {
     cluster.until_voters(&[second]).await;
     put(&node, "k", "v").await;
     cluster.stop().await;
+}
+
+/// Stops the voter on premises. Returns, for each membership in the log since then, whether the cloud alone is a quorum.
+async fn cloud_quorums_during_a_stop(environment: Environment) -> Vec<bool> {
+    let mut cluster = grown_in(environment, 4).await;
+    let [first, third, fourth] = [cluster.id("n1").await, cluster.id("n3").await, cluster.id("n4").await];
+    cluster.until_voters(&[first, third, fourth]).await;
+    let cloud = cluster.nodes[&third].clone();
+    put(&cloud, "before", "v").await;
+    let before = cloud.status().applied_index;
+    cluster.stop_one(first).await;
+    put(&cloud, "after", "v").await;
+    let entries = cloud.log().read(before, u64::MAX, usize::MAX).unwrap();
+    cluster.stop().await;
+    let memberships = entries.iter().filter_map(|entry| decode_membership(&entry.payload).ok());
+    memberships
+        .map(|membership| Quorum::of(&membership).is_reached_by(|member| [third, fourth].contains(&member)))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn at_no_moment_of_a_handover_does_the_cloud_depend_on_the_datacenter() {
+    assert_eq!(cloud_quorums_during_a_stop(Environment::default()).await, [true, true]);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn m44_m45_a_handover_in_two_steps_and_a_missing_one_are_found() {
+    let with = |bug| cloud_quorums_during_a_stop(Environment { bugs: vec![bug], ..Environment::default() });
+    assert!(with(crate::Bug::PromoteFirst).await.contains(&false));
+    assert!(with(crate::Bug::StopIsNotNoted).await.is_empty());
 }

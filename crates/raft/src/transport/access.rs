@@ -140,13 +140,16 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
+
     use dqlited_proto::peer::{self, Passport};
     use prost::Message;
     use tonic::metadata::MetadataValue;
 
     use super::*;
-    use crate::environment::Environment;
     use crate::environment::context::Context;
+    use crate::environment::{Environment, PeerCertificate};
     use crate::protocol::member::{Boots, LocalMember};
     use crate::transport::passport::{PASSPORT, PROTOCOL};
 
@@ -223,6 +226,28 @@ mod tests {
         assert!(stranger.message().contains("a port for members"), "{stranger}");
     }
 
+    /// A removed member has the CA's key, and knows everything that a passport contains.
+    #[tokio::test]
+    async fn with_registered_keys_a_certificate_with_the_right_name_proves_nothing() {
+        let mut called = peers(1, "one", 7);
+        called.uses_keys = true;
+        called.set_address(MemberId(2), &[], b"registered");
+        let called = Arc::new(called);
+        for (member, key, is_accepted) in
+            [(2, "registered", true), (2, "other", false), (4, "other", false), (4, "", false)]
+        {
+            let certificate =
+                PeerCertificate { hosts: vec!["there".into()], is_for_servers: true, public_key: key.into() };
+            assert_eq!(called.check_founder(MemberId(member), Some(&certificate)).is_ok(), is_accepted);
+            let call = passport(&peers(member, "two", 7), 1, "one");
+            assert_eq!(
+                called.authenticate(&call, Some(certificate.into())).await.is_ok(),
+                is_accepted,
+                "{member} {key}"
+            );
+        }
+    }
+
     #[test]
     fn a_caller_that_is_not_known_here_may_have_joined_later() {
         let called = peers(1, "one", 7);
@@ -237,6 +262,7 @@ mod tests {
         called.set_removed(&[MemberId(2)]);
         assert!(called.check_member(&passport(&caller, 1, "one")).is_ok(), "it still votes");
         called.set_membership([(MemberId(1), "one")].into_iter());
+        assert!(called.traffic(MemberId(2)).is_cut_off.load(Ordering::Relaxed), "its open streams end too");
         let refusal = called.check_member(&passport(&caller, 1, "one")).unwrap_err();
         assert_eq!(Exclusion::of(&refusal), Some(Exclusion::Removed));
         assert!(!doubts(&caller));

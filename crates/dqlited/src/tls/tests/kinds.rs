@@ -123,7 +123,7 @@ async fn certificates_of_every_kind_are_accepted_or_refused_as_in_etcd() {
             panic!("{line}");
         };
         let kind = Kind::read(&folder.join(format!("{name}.pem")));
-        // Whoever cannot load its own files does not get as far as a handshake.
+        // A side that cannot load its own files does not get as far as a handshake.
         let own_refusal = || kind.refusal_of_own();
         for (use_, expected, refusal) in [
             ("client", client, own_refusal().or_else(|| kind.refusal_of_other(true))),
