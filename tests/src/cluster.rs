@@ -244,8 +244,7 @@ impl Member {
 
     /// Starts the program without waiting for an answer.
     pub fn spawn(&mut self) -> Result<()> {
-        let log = std::fs::File::options().create(true).append(true).open(&self.log_path)?;
-        let mut command = Command::new(&self.options.program);
+        let mut command = self.command();
         if self.options.kind == Kind::Dqlited {
             command.arg("start");
         }
@@ -254,7 +253,12 @@ impl Member {
         let peer_url = &self.peer_url;
         command.args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url]);
         command.args(["--initial-cluster", &format!("default={peer_url}")]);
-        command.args(&self.options.flags);
+        self.spawn_command(command)
+    }
+
+    /// The member's program with its environment, without arguments.
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.options.program);
         // The program reads variables with this prefix as settings. Those of this process configure the
         // tests.
         for (name, _) in std::env::vars_os() {
@@ -263,6 +267,13 @@ impl Member {
             }
         }
         command.envs(self.options.environment.iter().cloned());
+        command
+    }
+
+    /// Starts a command as the member's process, with the additional flags of its options.
+    pub fn spawn_command(&mut self, mut command: Command) -> Result<()> {
+        let log = std::fs::File::options().create(true).append(true).open(&self.log_path)?;
+        command.args(&self.options.flags);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let namespace = self.options.machine.as_ref().and_then(|machine| machine.namespace.as_ref());
         let child = match namespace {

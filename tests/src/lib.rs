@@ -5,6 +5,7 @@ pub mod api;
 pub mod cluster;
 pub mod differential;
 pub mod fake_clock;
+pub mod four_machines;
 pub mod not_run;
 pub mod power;
 pub mod recording;
