@@ -33,8 +33,8 @@ const (
 )
 
 // newCredentials creates a certificate authority, the certificate of kube-apiserver, the key for service
-// account tokens and a token for each user.
-func newCredentials(t *testing.T) *credentials {
+// account tokens and a token for each user. The certificate is valid for loopback and the given addresses.
+func newCredentials(t *testing.T, addresses ...net.IP) *credentials {
 	t.Helper()
 	c := &credentials{directory: t.TempDir(), tokens: map[string]string{}}
 	now := time.Now()
@@ -72,7 +72,7 @@ func newCredentials(t *testing.T) *credentials {
 		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(24 * time.Hour),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		DNSNames:    []string{"localhost", "kubernetes.default.svc"},
-		IPAddresses: []net.IP{net.ParseIP("127.0.0.1"), net.ParseIP(serviceAddress)},
+		IPAddresses: append([]net.IP{net.ParseIP("127.0.0.1"), net.ParseIP(serviceAddress)}, addresses...),
 	}, authority, servingKey, authorityKey, "apiserver.crt")
 	_, c.serviceAccount = newKey("service-account.key")
 
@@ -87,6 +87,13 @@ func newCredentials(t *testing.T) *credentials {
 	}
 	c.users = c.write(t, "users.csv", []byte(users))
 	return c
+}
+
+// forAnotherPlane returns the same keys and tokens, with a new directory for the files that name a server.
+func (c *credentials) forAnotherPlane(t *testing.T) *credentials {
+	shared := *c
+	shared.directory = t.TempDir()
+	return &shared
 }
 
 func (c *credentials) write(t *testing.T, name string, content []byte) string {

@@ -22,6 +22,10 @@ type probe struct {
 	longestGap   time.Duration
 }
 
+func newProbe() *probe {
+	return &probe{acknowledged: map[string]string{}, unknown: map[string]bool{}}
+}
+
 func (p *probe) counts() (acknowledged, unknown int) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
@@ -53,47 +57,21 @@ func (p *probe) run(ctx context.Context, w *work, writer int) {
 	}
 }
 
-// storeIsKilled kills the store (SIGKILL) during writes and a watch, and restarts it on its data.
-func (w *work) storeIsKilled(t *testing.T) {
-	const writers, before, after = 4, 150, 150
-	p := &probe{acknowledged: map[string]string{}, unknown: map[string]bool{}}
-	watcher, err := watchtools.NewRetryWatcherWithContext(w.ctx, w.currentRevision(t), &cache.ListWatch{
-		WatchFuncWithContext: func(ctx context.Context, options meta.ListOptions) (watch.Interface, error) {
-			options.LabelSelector = "group=probe"
-			return w.maps().Watch(ctx, options)
-		},
+// reach waits until `count` writes were acknowledged in all.
+func (p *probe) reach(t *testing.T, what string, count int) {
+	t.Helper()
+	eventually(t, 90*time.Second, what, func() error {
+		if acknowledged, unknown := p.counts(); acknowledged < count {
+			return fmt.Errorf("%d writes acknowledged, %d unknown", acknowledged, unknown)
+		}
+		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer watcher.Stop()
-	ctx, stop := context.WithCancel(w.ctx)
-	var running sync.WaitGroup
-	for writer := range writers {
-		running.Go(func() { p.run(ctx, w, writer) })
-	}
-	defer running.Wait()
-	defer stop()
-	reach := func(what string, count int) {
-		t.Helper()
-		eventually(t, 90*time.Second, what, func() error {
-			if acknowledged, unknown := p.counts(); acknowledged < count {
-				return fmt.Errorf("%d writes acknowledged, %d unknown", acknowledged, unknown)
-			}
-			return nil
-		})
-	}
-	reach("writes go through", before)
-	w.plane.store.kill(t)
-	killed := time.Now()
-	w.plane.store.start(t)
-	listens := time.Since(killed)
-	reached, _ := p.counts()
-	reach("writes go through after the kill", reached+after)
-	stop()
-	running.Wait()
-	ready := w.plane.waitReady(t)
+}
 
+// verify checks, once the writers have ended, that every acknowledged write is stored. It returns the stored
+// revisions by name.
+func (p *probe) verify(t *testing.T, w *work) map[string]string {
+	t.Helper()
 	list, err := w.maps().List(w.ctx, meta.ListOptions{LabelSelector: "group=probe"})
 	if err != nil {
 		t.Fatal(err)
@@ -113,6 +91,42 @@ func (w *work) storeIsKilled(t *testing.T) {
 			t.Errorf("%s was acknowledged at revision %s, now %q", name, revision, present[name])
 		}
 	}
+	return present
+}
+
+// storeIsKilled kills the store (SIGKILL) during writes and a watch, and restarts it on its data.
+func (w *work) storeIsKilled(t *testing.T) {
+	const writers, before, after = 4, 150, 150
+	p := newProbe()
+	watcher, err := watchtools.NewRetryWatcherWithContext(w.ctx, w.currentRevision(t), &cache.ListWatch{
+		WatchFuncWithContext: func(ctx context.Context, options meta.ListOptions) (watch.Interface, error) {
+			options.LabelSelector = "group=probe"
+			return w.maps().Watch(ctx, options)
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer watcher.Stop()
+	ctx, stop := context.WithCancel(w.ctx)
+	var running sync.WaitGroup
+	for writer := range writers {
+		running.Go(func() { p.run(ctx, w, writer) })
+	}
+	defer running.Wait()
+	defer stop()
+	p.reach(t, "writes go through", before)
+	w.plane.store.kill(t)
+	killed := time.Now()
+	w.plane.store.start(t)
+	listens := time.Since(killed)
+	reached, _ := p.counts()
+	p.reach(t, "writes go through after the kill", reached+after)
+	stop()
+	running.Wait()
+	ready := w.plane.waitReady(t)
+
+	present := p.verify(t, w)
 	t.Logf("%d acknowledged, %d unknown of which %d are there; the store listened %s after the kill, the server was "+
 		"ready %s later; longest gap %s", len(p.acknowledged), len(p.unknown), len(present)-len(p.acknowledged),
 		listens.Round(time.Millisecond), ready.Round(time.Millisecond), p.longestGap.Round(time.Millisecond))

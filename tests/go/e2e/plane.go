@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -48,6 +49,10 @@ type plane struct {
 	http       *http.Client
 	client     *kubernetes.Clientset
 	dynamic    *dynamic.DynamicClient
+	// launcher is put before the command of each program.
+	launcher []string
+	// flags are further flags, by the name of the program. They override the usual ones.
+	flags map[string][]string
 
 	apiserver *process
 	others    []*process
@@ -58,7 +63,14 @@ func newPlane(t *testing.T, s *store, logs string) *plane {
 	t.Helper()
 	p := &plane{store: s, credentials: newCredentials(t), logs: logs, ports: freePorts(t, 4),
 		compaction: compactionInterval, servers: s.clientURLs()}
-	p.server = fmt.Sprintf("https://127.0.0.1:%d", p.ports[0])
+	p.prepareClients(t, "127.0.0.1")
+	return p
+}
+
+// prepareClients creates the clients for a kube-apiserver at this address.
+func (p *plane) prepareClients(t *testing.T, address string) {
+	t.Helper()
+	p.server = fmt.Sprintf("https://%s:%d", address, p.ports[0])
 	pool := x509.NewCertPool()
 	authority, err := os.ReadFile(p.credentials.authority)
 	if err != nil {
@@ -82,7 +94,12 @@ func newPlane(t *testing.T, s *store, logs string) *plane {
 	if p.dynamic, err = dynamic.NewForConfig(config); err != nil {
 		t.Fatal(err)
 	}
-	return p
+}
+
+// start starts one program of the control plane.
+func (p *plane) start(t *testing.T, name string, environment []string, command ...string) *process {
+	t.Helper()
+	return startProcess(t, p.logs, name, environment, slices.Concat(p.launcher, command, p.flags[name])...)
 }
 
 // kube is the command that runs a component. TEST_KUBE names the binary, for runs with an older Kubernetes.
@@ -111,8 +128,15 @@ func (p *plane) minor(t *testing.T) int {
 // startServer starts kube-apiserver and returns how long it took to become ready.
 func (p *plane) startServer(t *testing.T) time.Duration {
 	t.Helper()
+	p.launchServer(t)
+	return p.waitReady(t)
+}
+
+// launchServer starts kube-apiserver without waiting for it.
+func (p *plane) launchServer(t *testing.T) {
+	t.Helper()
 	c := p.credentials
-	p.apiserver = startProcess(t, p.logs, "kube-apiserver",
+	p.apiserver = p.start(t, "kube-apiserver",
 		[]string{
 			// kube-apiserver exits if its cache and the store disagree.
 			"KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true",
@@ -135,7 +159,6 @@ func (p *plane) startServer(t *testing.T) time.Duration {
 			"--service-account-signing-key-file="+c.serviceAccount,
 			"--service-cluster-ip-range=10.96.0.0/16",
 		)...)
-	return p.waitReady(t)
 }
 
 // waitReady waits until kube-apiserver reports all of its parts as ready, and names those that do not get
@@ -165,7 +188,7 @@ func (p *plane) startOthers(t *testing.T) {
 	t.Helper()
 	c := p.credentials
 	strict := []string{"KUBE_WATCHLIST_INCONSISTENCY_DETECTOR=true"}
-	p.others = append(p.others, startProcess(t, p.logs, "kube-controller-manager", strict,
+	p.others = append(p.others, p.start(t, "kube-controller-manager", strict,
 		append(kube("kube-controller-manager"),
 			"--kubeconfig="+c.kubeconfig(t, controllerManager, p.server),
 			"--bind-address=127.0.0.1",
@@ -180,13 +203,13 @@ kind: KubeSchedulerConfiguration
 clientConnection: {kubeconfig: %q, qps: 300, burst: 300}
 leaderElection: {leaderElect: true}
 `, c.kubeconfig(t, scheduler, p.server)))
-	p.others = append(p.others, startProcess(t, p.logs, "kube-scheduler", strict,
+	p.others = append(p.others, p.start(t, "kube-scheduler", strict,
 		append(kube("kube-scheduler"),
 			"--config="+config,
 			"--bind-address=127.0.0.1",
 			fmt.Sprintf("--secure-port=%d", p.ports[2]),
 		)...))
-	p.others = append(p.others, startProcess(t, p.logs, "kwok", nil,
+	p.others = append(p.others, p.start(t, "kwok", nil,
 		filepath.Join(cacheDirectory(), "bin", "kwok"),
 		"--kubeconfig="+c.kubeconfig(t, kubelets, p.server),
 		"--config="+c.write(t, "stages.yaml", stages),

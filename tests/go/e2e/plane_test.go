@@ -120,31 +120,50 @@ func logDirectory(t *testing.T) string {
 // nodesBecomeReady creates nodes and waits until kubelets and node controller report them as ready.
 func (p *plane) nodesBecomeReady(ctx context.Context, t *testing.T) {
 	for i := range 3 {
-		name := fmt.Sprintf("node-%d", i)
-		_, err := p.client.CoreV1().Nodes().Create(ctx, &core.Node{ObjectMeta: meta.ObjectMeta{
-			Name: name,
-			Labels: map[string]string{
-				"e2e": "node", "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
-			},
-		}}, meta.CreateOptions{})
-		if err != nil {
-			t.Fatal(err)
+		p.createNode(ctx, t, fmt.Sprintf("node-%d", i), "local")
+	}
+	p.waitForNodes(ctx, t, 3)
+}
+
+func (p *plane) createNode(ctx context.Context, t *testing.T, name, site string) {
+	t.Helper()
+	_, err := p.client.CoreV1().Nodes().Create(ctx, &core.Node{ObjectMeta: meta.ObjectMeta{
+		Name: name,
+		Labels: map[string]string{
+			"e2e": "node", "site": site,
+			"kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
+		},
+	}}, meta.CreateOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// readiness is the condition Ready of a node. It is empty until a kubelet has reported.
+func readiness(node *core.Node) core.NodeCondition {
+	for _, condition := range node.Status.Conditions {
+		if condition.Type == core.NodeReady {
+			return condition
 		}
 	}
-	eventually(t, 90*time.Second, "3 nodes are ready and have no taint", func() error {
+	return core.NodeCondition{}
+}
+
+// waitForNodes waits until exactly `count` nodes accept pods.
+func (p *plane) waitForNodes(ctx context.Context, t *testing.T, count int) {
+	t.Helper()
+	eventually(t, 150*time.Second, fmt.Sprintf("%d nodes are ready and have no taint", count), func() error {
 		nodes, err := p.client.CoreV1().Nodes().List(ctx, meta.ListOptions{LabelSelector: nodeLabel})
 		if err != nil {
 			return err
 		}
 		ready := 0
 		for _, node := range nodes.Items {
-			for _, condition := range node.Status.Conditions {
-				if condition.Type == core.NodeReady && condition.Status == core.ConditionTrue && len(node.Spec.Taints) == 0 {
-					ready++
-				}
+			if readiness(&node).Status == core.ConditionTrue && len(node.Spec.Taints) == 0 {
+				ready++
 			}
 		}
-		if ready != 3 {
+		if ready != count {
 			return fmt.Errorf("%d of %d", ready, len(nodes.Items))
 		}
 		return nil

@@ -86,26 +86,33 @@ func template(name string) core.PodTemplateSpec {
 
 // deploymentRuns creates a Deployment and a Service, and waits for the pods and their addresses.
 func (w *work) deploymentRuns(t *testing.T) {
-	replicas := int32(20)
+	const replicas = 20
+	w.deploy(t, template("web"), replicas)
+	w.waitForPods(t, replicas)
+}
+
+// deploy creates a Deployment and a Service, both named after the pod's label `app`.
+func (w *work) deploy(t *testing.T, pod core.PodTemplateSpec, replicas int32) {
+	t.Helper()
+	name := pod.Labels["app"]
 	_, err := w.plane.client.AppsV1().Deployments(w.namespace).Create(w.ctx, &apps.Deployment{
-		ObjectMeta: meta.ObjectMeta{Name: "web"},
+		ObjectMeta: meta.ObjectMeta{Name: name},
 		Spec: apps.DeploymentSpec{
 			Replicas: &replicas,
-			Selector: &meta.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
-			Template: template("web"),
+			Selector: &meta.LabelSelector{MatchLabels: map[string]string{"app": name}},
+			Template: pod,
 		},
 	}, meta.CreateOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = w.plane.client.CoreV1().Services(w.namespace).Create(w.ctx, &core.Service{
-		ObjectMeta: meta.ObjectMeta{Name: "web"},
-		Spec:       core.ServiceSpec{Selector: map[string]string{"app": "web"}, Ports: []core.ServicePort{{Port: 80}}},
+		ObjectMeta: meta.ObjectMeta{Name: name},
+		Spec:       core.ServiceSpec{Selector: map[string]string{"app": name}, Ports: []core.ServicePort{{Port: 80}}},
 	}, meta.CreateOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.waitForPods(t, int(replicas))
 }
 
 // waitForPods waits until the Deployment has exactly `count` pods, all running, and the Service has their
