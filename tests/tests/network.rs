@@ -1,4 +1,4 @@
-//! The emulated network between members in network namespaces (`crates/wan`).
+//! The emulated network between members in network namespaces (`crates/wan`), and a stop that depends on it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -7,6 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use dqlited_proto::etcdserverpb::PutRequest;
+use dqlited_proto::etcdserverpb::kv_client::KvClient;
+use dqlited_tests::four_machines::{DATACENTER1, DO1, DO2, FourMachines};
 use dqlited_tests::power::may_cut;
 use dqlited_wan::network::{Network, client_address, member_address};
 use dqlited_wan::{Links, Topology};
@@ -75,5 +78,27 @@ fn members_in_namespaces_have_the_distances_of_their_topology_and_can_be_cut_off
     round_trip(&mut stream)?;
     drop(stream);
     server.join().expect("the server has not panicked")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stopping_voter_stays_for_a_moment_while_the_others_cannot_commit_without_it() -> Result<()> {
+    if !may_cut() {
+        return Ok(());
+    }
+    let logs = tempfile::tempdir()?;
+    let mut machines = FourMachines::new(logs.path())?;
+    machines.found().await?;
+    machines.join(DATACENTER1).await?;
+    machines.join(DO2).await?;
+    machines.settle().await?;
+    machines.lead_on_premises().await?;
+    machines.change_links(&[DO2], &[DATACENTER1, DO1], |link| link.is_cut = true);
+    let missed = PutRequest { key: "missed by do2".into(), ..Default::default() };
+    KvClient::new(machines.hosts[DO1].connect().await?).put(missed).await?;
+
+    let begun = Instant::now();
+    machines.hosts[DATACENTER1].stop().await?;
+    ensure!(begun.elapsed() >= Duration::from_secs(1), "stopped after {:?}", begun.elapsed());
     Ok(())
 }

@@ -16,6 +16,8 @@ use crate::transport::peers::Lane;
 
 /// How long a stopping member waits for it. Without an answer it stops with its vote, as if it was killed.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping voter stays for the other members to catch up. They may be down.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before the leader is asked again. It may have been elected just now.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How often the leader checks whether the change is done.
@@ -57,8 +59,8 @@ impl Members {
         client.release_vote(ReleaseVoteRequest {}).await.map(drop)
     }
 
-    /// Releases another member from its vote, as the leader. Returns once that is done, or at once if no other choice of
-    /// voters is better.
+    /// Releases another member from its vote, as the leader. Returns once that is done, or once it is clear that no other
+    /// choice of voters is better.
     pub(crate) async fn release_vote(&self, member: MemberId) -> Result<(), Status> {
         if !self.elections.leads() {
             return Err(Status::unavailable("this member does not lead"));
@@ -67,11 +69,7 @@ impl Members {
         if !self.context.has(Bug::StopIsNotNoted) {
             self.presence().note_stop(member, self.context.now());
         }
-        // A leader that was just elected has not heard the stand-bys yet, and would find no better choice.
-        let heard_by = self.context.now() + self.elections.timers().election_timeout();
-        while self.awaits_stand_by() && self.context.now() < heard_by {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
+        self.wait_for_others(member).await;
         // The change itself is made where all changes are made.
         self.changed.notify_one();
         while self.elections.leads() && self.will_lose_vote(member).await && self.context.now() < until {
@@ -80,13 +78,23 @@ impl Members {
         Ok(())
     }
 
-    /// Whether a stand-by has not answered this leader's heartbeats and entries.
-    fn awaits_stand_by(&self) -> bool {
-        let Some(contact) = self.elections.quorum_contact() else { return false };
-        let has_answered = |member| {
-            contact.has_answer_of(member, self.context.now()) && self.consensus.matched(member).is_some()
+    /// Waits until the voters and stand-bys that remain answer heartbeats and have the present log.
+    ///
+    /// A new leader needs several round trips to find the end of each log. Until then no stand-by could take the seat, and
+    /// commits would pause without the member that stops.
+    async fn wait_for_others(&self, stopping: MemberId) {
+        let Some(contact) = self.elections.quorum_contact() else { return };
+        let (last, until) = (self.consensus.last_log_id(), self.context.now() + CATCH_UP_TIMEOUT);
+        let is_awaited = |&member: &MemberId| {
+            let remains =
+                ![stopping, self.context.member].contains(&member) && !self.presence().is_stopping(member);
+            remains
+                && !(contact.has_answer_of(member, self.context.now())
+                    && self.consensus.matched(member) >= last)
         };
-        !self.desired().voters.difference(&self.consensus.quorum().voters()).copied().all(has_answered)
+        while self.desired().voters.iter().any(is_awaited) && self.context.now() < until {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Whether a member has a vote that this leader is about to take from it.
