@@ -27,6 +27,9 @@ pub enum Subject<'a> {
         /// The DNS names and IP addresses under which it is reached.
         hosts: &'a [String],
     },
+    /// A machine with this name whose join may still fail. Its certificate lasts a day, names no host, and does not open
+    /// the client port.
+    Joining(&'a str),
     /// A client with this name.
     Client(&'a str),
 }
@@ -98,11 +101,12 @@ impl Authority {
         public_key: &[u8],
         now: u64,
     ) -> Result<Vec<u8>, CertificateError> {
-        let (name, hosts, usages) = match subject {
-            Subject::Member { name, hosts } => (name, hosts, vec![ServerAuth, ClientAuth]),
-            Subject::Client(name) => (name, &[][..], vec![ClientAuth]),
+        let (name, hosts, usages, lifetime) = match subject {
+            Subject::Member { name, hosts } => (name, hosts, vec![ServerAuth, ClientAuth], LIFETIME),
+            Subject::Joining(name) => (name, &[][..], vec![ServerAuth], DAY),
+            Subject::Client(name) => (name, &[][..], vec![ClientAuth], LIFETIME),
         };
-        let mut params = params(name, now.saturating_sub(BACKDATED)..now + LIFETIME);
+        let mut params = params(name, now.saturating_sub(BACKDATED)..now + lifetime);
         params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -95,7 +95,7 @@ impl Credentials {
         self.valid_authorities(now).map(|authority| authority.certificate.clone()).collect()
     }
 
-    /// Signs a key for [`LIFETIME`].
+    /// Signs a key.
     ///
     /// # Errors
     /// If there is no CA, or the key or a host name is malformed.
@@ -163,17 +163,18 @@ impl Credentials {
         Ok(token)
     }
 
-    /// Records what has become of a machine, in all tokens that it has used.
-    pub fn update_uses(&mut self, updated: &TokenUse) {
-        let uses = self.tokens.iter_mut().flat_map(|token| &mut token.uses);
-        uses.filter(|bound| bound.public_key == updated.public_key)
-            .for_each(|bound| bound.clone_from(updated));
+    /// The uses of all tokens that are bound to this key.
+    pub fn uses_of(&mut self, public_key: &[u8]) -> impl Iterator<Item = &mut TokenUse> {
+        self.tokens
+            .iter_mut()
+            .flat_map(|token| &mut token.uses)
+            .filter(move |bound| bound.public_key == public_key)
     }
 
-    /// Whether the machine with this key still has time to start its member.
-    pub fn awaits_start(&self, public_key: &[u8], now: u64) -> bool {
+    /// When the machine with this key must have started its member. `None` if its token was revoked.
+    pub fn start_deadline(&self, public_key: &[u8]) -> Option<u64> {
         let valid = self.tokens.iter().filter(|token| !token.is_revoked);
-        valid.filter_map(|token| token.use_of(public_key)).any(|bound| now < bound.starts_by)
+        valid.filter_map(|token| token.use_of(public_key)).map(|bound| bound.starts_by).max()
     }
 }
 

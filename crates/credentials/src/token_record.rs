@@ -31,10 +31,10 @@ pub struct TokenUse {
     /// The machine's key.
     #[prost(bytes = "vec", tag = "1")]
     pub public_key: Vec<u8>,
-    /// The member that the machine has become; 0 before that, and after a failed join.
-    #[prost(uint64, tag = "2")]
-    pub member: u64,
-    /// If that member has not started by then, its join has failed.
+    /// The member ids that the machine was given, without those of failed joins.
+    #[prost(uint64, repeated, tag = "2")]
+    pub members: Vec<u64>,
+    /// If its member has not started by then, its join has failed.
     #[prost(uint64, tag = "3")]
     pub starts_by: u64,
 }

@@ -51,7 +51,7 @@ pub fn parse(arguments: Vec<String>) -> Result<Call, Failure> {
     };
     match matches.subcommand() {
         Some(("start", matches)) => Ok(Call::Start(start_options(matches))),
-        Some(("join", matches)) => join_options(matches).map(Call::Join),
+        Some(("join", matches)) => Ok(Call::Join(join_options(matches))),
         Some(("status", matches)) => Ok(Call::Status(status_options(matches))),
         Some(("dev", matches)) => {
             let name = matches.get_one::<String>("topology").expect("has a default");
@@ -94,12 +94,12 @@ fn start_options(matches: &ArgMatches) -> StartOptions {
     }
 }
 
-fn join_options(matches: &ArgMatches) -> Result<JoinOptions, Failure> {
-    let token = value::<String>(matches, "TOKEN").parse().map_err(|error| {
-        Failure::usage(format!("{error}"))
-            .hint("copy the whole line that `dqlited add-node` prints on a member")
-    })?;
-    Ok(JoinOptions { token, starts_later: matches.get_flag("no-start"), start: start_options(matches) })
+fn join_options(matches: &ArgMatches) -> JoinOptions {
+    JoinOptions {
+        token: value(matches, "TOKEN"),
+        starts_later: matches.get_flag("no-start"),
+        start: start_options(matches),
+    }
 }
 
 fn target(matches: &ArgMatches) -> Target {

@@ -274,7 +274,7 @@ fn snapshot_count(
     notices: &mut Notices,
 ) -> Result<Option<u64>, Failure> {
     const NAME: &str = "snapshot-count";
-    if settings.is_given(NAME) && cluster.is_alone() {
+    if settings.is_given(NAME) && cluster.is_alone() && !settings.is_given("address") {
         let label = settings.label(NAME);
         notices
             .infos

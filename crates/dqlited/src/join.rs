@@ -34,8 +34,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The command line of `dqlited join`.
 #[derive(Debug)]
 pub struct JoinOptions {
-    /// The token from `dqlited add-node`.
-    pub token: Token,
+    /// The token from `dqlited add-node`, or `-` for stdin.
+    pub token: String,
     /// `--no-start`.
     pub starts_later: bool,
     /// Everything that `dqlited start` takes too.
@@ -46,7 +46,8 @@ pub struct JoinOptions {
 pub fn run(options: &JoinOptions) -> Result<(), Failure> {
     let settings = options.start.settings()?;
     let data_dir = Path::new(settings.text("data-dir"));
-    let join = Join { options, data_dir, own: OwnCertificates::load(data_dir)? };
+    let join =
+        Join { options, token: read_token(&options.token)?, data_dir, own: OwnCertificates::load(data_dir)? };
     let enrolled = block_on(join.enrol(settings.clone()))?;
     if options.starts_later {
         let starts_by = clock::timestamp(enrolled.starts_by);
@@ -68,6 +69,17 @@ pub fn run(options: &JoinOptions) -> Result<(), Failure> {
     ended.and(Err(Failure::new("the join was interrupted")))
 }
 
+fn read_token(argument: &str) -> Result<Token, Failure> {
+    let text = match argument {
+        "-" => io::stdin().lines().next().transpose().map_err(Failure::of)?.unwrap_or_default(),
+        token => token.to_string(),
+    };
+    text.parse().map_err(|error| {
+        Failure::usage(format!("{error}"))
+            .hint("copy the whole line that `dqlited add-node` prints on a member")
+    })
+}
+
 /// Runs one step on a runtime of its own, whose end closes all its listeners.
 fn block_on<T>(step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     runtime()?.block_on(step)
@@ -75,6 +87,7 @@ fn block_on<T>(step: impl Future<Output = Result<T, Failure>>) -> Result<T, Fail
 
 struct Join<'a> {
     options: &'a JoinOptions,
+    token: Token,
     data_dir: &'a Path,
     own: Arc<OwnCertificates>,
 }
@@ -83,7 +96,7 @@ impl Join<'_> {
     /// Has the cluster add this machine, and writes everything that `dqlited start` needs.
     async fn enrol(&self, mut settings: Settings) -> Result<Response, Failure> {
         self.check_data_dir()?;
-        progress(&format!("Connecting to {}", self.options.token.address));
+        progress(&format!("Connecting to {}", self.token.address));
         let stream = self.connect().await?;
         let local = stream.get_ref().0.local_addr().map_err(Failure::of)?;
         settings.fall_back("address", local.ip().to_string(), Source::Flag)?;
@@ -114,7 +127,7 @@ impl Join<'_> {
     /// Refuses a directory with a member's data, unless that is left from a failed join of this very cluster.
     fn check_data_dir(&self) -> Result<(), Failure> {
         let trusted = &self.own.current().certificates.trusted;
-        let is_same_cluster = trusted.iter().any(|der| has_fingerprint(der, self.options.token.pin));
+        let is_same_cluster = trusted.iter().any(|der| has_fingerprint(der, self.token.pin));
         let shown = self.data_dir.display();
         if !is_initialised(self.data_dir) || (is_same_cluster && pending_join::read(self.data_dir)?.is_some())
         {
@@ -141,7 +154,7 @@ impl Join<'_> {
 
     fn application(&self, config: &Config) -> Application {
         Application {
-            secret: self.options.token.secret.to_vec(),
+            secret: self.token.secret.to_vec(),
             name: config.name.clone(),
             address: config.address.as_ref().expect("it has a default here").to_string(),
             site: config.cluster.site.clone(),
@@ -153,7 +166,7 @@ impl Join<'_> {
 
     /// Connects to the member in the token, and checks that the pinned CA has signed it.
     async fn connect(&self) -> Result<TlsStream<TcpStream>, Failure> {
-        let Token { address, pin, .. } = &self.options.token;
+        let Token { address, pin, .. } = &self.token;
         let HostPort { host, port } =
             address.parse().map_err(|error| Failure::usage(format!("the token: {error}")))?;
         let unreachable = |error: io::Error| {
@@ -181,10 +194,8 @@ impl Join<'_> {
         match self.in_time(calling).await {
             Ok(response) if response.error.is_empty() => Ok(response),
             Ok(Response { error, hint, .. }) => Err(Failure { hint, ..Failure::new(error) }),
-            Err(error) => {
-                Err(Failure::new(format!("no answer from {}: {error}", self.options.token.address))
-                    .hint("run the same command again"))
-            }
+            Err(error) => Err(Failure::new(format!("no answer from {}: {error}", self.token.address))
+                .hint("run the same command again")),
         }
     }
 

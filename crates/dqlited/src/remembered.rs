@@ -52,8 +52,9 @@ pub fn recall(settings: &mut Settings) -> Result<(), Failure> {
         return Err(damaged(&format!("or of a newer version, expected version = {VERSION}")));
     }
     if settings.is_given("address") && !table.contains_key("address") {
-        // The first --address replaces the peer settings of earlier starts.
-        table.retain(|key, _| key != "listen-peer-urls" && !address::REPLACES.contains(&key));
+        // The first --address replaces the URLs and peer certificates of earlier starts.
+        let derived = ["listen-peer-urls", "listen-client-urls", "advertise-client-urls"];
+        table.retain(|key, _| !derived.contains(&key) && !address::REPLACES.contains(&key));
     }
     for (key, value) in table {
         let known = NAMES.into_iter().find(|name| *name == key).zip(value.as_str());

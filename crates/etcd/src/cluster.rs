@@ -1,5 +1,7 @@
 //! The Cluster service: lists, adds, removes, updates and promotes members.
 
+use std::time::Instant;
+
 use dqlited_proto::etcdserverpb::cluster_server::Cluster;
 use dqlited_proto::etcdserverpb::*;
 use dqlited_raft::{Barrier, MemberChange, Objection, added_member_id};
@@ -58,6 +60,28 @@ impl ClusterService {
             Some(Objection::LosesQuorum) => Err(EtcdError::Unhealthy.into()),
             Some(Objection::NotCaughtUp) => Err(EtcdError::LearnerNotReady.into()),
         }
+    }
+
+    /// A member with a key moves only to an address with TLS, and not while it still answers at the old one.
+    async fn check_move(&self, id: MemberId, peer_urls: &[String]) -> Result<(), Status> {
+        let node = &self.context.node;
+        let mut moving = node.members().await.map_err(from_read_failure)?;
+        moving.retain(|record| {
+            record.id == id && !record.public_key.is_empty() && record.peer_urls != peer_urls
+        });
+        if moving.is_empty() {
+            return Ok(());
+        }
+        if !peer_urls.iter().all(|url| url.starts_with("https://")) {
+            return Err(EtcdError::BadMemberUrls.into());
+        }
+        let asked = node.overview(moving, Instant::now() + node.election_timeout()).await;
+        if asked.iter().any(|member| member.description.is_some()) {
+            return Err(Status::failed_precondition(
+                "etcdserver: the member still answers at its old address, stop it and start it with the new --address",
+            ));
+        }
+        Ok(())
     }
 
     async fn find(&self, id: MemberId, deadline: Deadline) -> Result<Member, Status> {
@@ -161,6 +185,7 @@ impl Cluster for ClusterService {
         let MemberUpdateRequest { id, peer_ur_ls: mut peer_urls } = request.into_inner();
         check_urls(&peer_urls)?;
         peer_urls.sort();
+        self.check_move(MemberId(id), &peer_urls).await?;
         let update = UpdateMember { member: id, peer_urls };
         let members = self.change(Kind::UpdateMember(update), deadline).await?;
         Ok(Response::new(MemberUpdateResponse { header: Some(self.header()), members }))

@@ -9,7 +9,7 @@ use dqlited_store::{
 };
 
 use crate::data_dir::store_fault::{self, StoreFault};
-use crate::data_dir::{ACCEPT_FILE, DataDir, NewIdentity};
+use crate::data_dir::{ACCEPT_FILE, DataDir, NewIdentity, member_list};
 use crate::environment::context::Context;
 use crate::environment::{Environment, Threads};
 use crate::membership::bootstrap::BootstrapError;
@@ -193,7 +193,9 @@ fn open_log_and_store(
 
 /// Whether the data directory names other members, so that they can be asked without the store.
 fn knows_others(data_dir: &DataDir) -> bool {
-    !data_dir.joined().is_empty() || data_dir.founders().len() > 1
+    !data_dir.joined().is_empty()
+        || data_dir.founders().len() > 1
+        || member_list::read(data_dir.path()).len() > 1
 }
 
 /// Log and store.
@@ -216,7 +218,10 @@ fn open_both(
         Ok(Log::open(disk, log_options(environment, options))?)
     };
     install(data_dir, open_log)?;
-    let fault = store_fault::read(data_dir.path());
+    let mut fault = store_fault::read(data_dir.path());
+    if let Some(fault) = fault.as_mut().filter(|fault| fault.members.is_empty()) {
+        fault.members = member_list::read(data_dir.path());
+    }
     if fault.is_none() && data_dir.has_lost_checksums() {
         let (folder, path) = (data_dir.store_folder(), copy_file(&data_dir.store_folder()));
         let detail = format!(

@@ -34,6 +34,7 @@ pub(crate) async fn register(node: &Node) -> Result<(), StartError> {
     let deadline = started + if is_only_voter { ONLY_MEMBER_TIMEOUT } else { FOR_EVER };
     let registering = async {
         record_log(parts).await?;
+        wait_for_enrolment(parts).await;
         Ok::<_, StartError>(parts.proposer.propose(entry(parts), deadline).await)
     };
     let failure = &parts.context.failure;
@@ -104,6 +105,15 @@ async fn record_log(parts: &Arc<Parts>) -> Result<(), StartError> {
         tokio::time::sleep(FIRST_ENTRY_INTERVAL).await;
     }
     Ok(record(parts, DataDir::record_log).await?)
+}
+
+/// A member that joins with a token first applies the log up to its own record. Its join counts as complete once it has
+/// registered, and must still be withdrawn if the transfer fails.
+async fn wait_for_enrolment(parts: &Parts) {
+    let options = &parts.context.options;
+    while options.uses_keys() && options.joins && !parts.members.knows_itself() {
+        tokio::time::sleep(FIRST_ENTRY_INTERVAL).await;
+    }
 }
 
 /// Records that this boot is registered. If that fails, the next start only carries one more unregistered

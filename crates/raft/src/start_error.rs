@@ -55,7 +55,8 @@ pub enum StartError {
     /// The log lacks entries that the store has applied.
     #[error(
         "the log ends at entry {last}, the store already holds entry {applied}: the log has lost durable entries; \
-         do not start this member on it, restore the data directory from a backup"
+         do not start this member on it, restore the data directory from a backup, or, if there are other members, remove \
+         this one and add it again"
     )]
     LogBehind {
         /// The last entry of the log.
@@ -88,7 +89,7 @@ pub enum StartError {
     /// The cluster has other members, but this start has no peer listener.
     #[error(
         "the data directory belongs to a cluster of {0} members, but this start has no peer listener: give \
-         --listen-peer-urls, as at the first start"
+         --listen-peer-urls or --address, and the other flags of the first start"
     )]
     NotAlone(usize),
     /// openraft cannot start.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub struct Command {
     /// `None` is a kind that this version does not know. The member must stop then, and never skip the
     /// command.
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     pub kind: Option<Kind>,
 }
 
@@ -63,6 +63,9 @@ pub enum Kind {
     /// Replaces the cluster's CA and join tokens.
     #[prost(message, tag = "15")]
     SetCredentials(StoredCredentials),
+    /// Removes a member whose join has failed, unless it has registered a start meanwhile.
+    #[prost(message, tag = "16")]
+    WithdrawMember(RemoveMember),
 }
 
 /// Writes a key.

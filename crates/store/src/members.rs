@@ -176,6 +176,14 @@ pub(crate) fn remove(connection: &Connection, member: u64) -> Result<(), ApplyEr
     Ok(())
 }
 
+/// Removes a member that has never started, and so has no vote.
+pub(crate) fn withdraw(connection: &Connection, member: u64) -> Result<(), ApplyError> {
+    match row(connection, member)? {
+        Some(row) if row.start.boot != 0 => Err(CommandError::MemberExists.into()),
+        _ => remove(connection, member),
+    }
+}
+
 /// Refuses peer URLs that another member has.
 fn check_urls(connection: &Connection, member: u64, peer_urls: &[String]) -> Result<(), ApplyError> {
     if is_url_taken(connection, member, peer_urls)? {

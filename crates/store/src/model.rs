@@ -183,7 +183,12 @@ impl Model {
             Kind::AddMember(add) => changes.add_member(add)?,
             Kind::UpdateMember(update) => changes.update_member(update)?,
             Kind::PromoteMember(promote) => changes.promote_member(promote)?,
-            Kind::RemoveMember(remove) => changes.remove_member(remove)?,
+            Kind::WithdrawMember(remove)
+                if self.members.get(&remove.member).is_some_and(|member| member.has_started) =>
+            {
+                return Err(CommandError::MemberExists);
+            }
+            Kind::RemoveMember(remove) | Kind::WithdrawMember(remove) => changes.remove_member(remove)?,
             Kind::EnrolMember(enrol) => changes.enrol_member(enrol)?,
             Kind::SetCredentials(next) => changes.set_credentials(next)?,
             Kind::Noop(_) => Response::Done,

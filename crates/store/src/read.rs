@@ -112,6 +112,13 @@ pub struct MemberRecord {
     pub public_key: Vec<u8>,
 }
 
+impl MemberRecord {
+    /// Whether the member has ever registered a start. Before that, its join is not complete.
+    pub fn has_started(&self) -> bool {
+        self.boot != 0
+    }
+}
+
 /// A history record, as in HashKV and etcd backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryRecord {

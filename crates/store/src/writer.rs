@@ -313,6 +313,11 @@ impl Writer {
                 members::enrol(&self.connection, enrol)?;
                 Response::Done
             }
+            Kind::WithdrawMember(remove) => {
+                members::withdraw(&self.connection, remove.member)?;
+                self.memory.proposals.remove(remove.member);
+                Response::Done
+            }
             Kind::SetCredentials(next) => {
                 crate::credentials::set(&self.connection, next)?;
                 Response::Done
@@ -362,6 +367,7 @@ impl Writer {
             | Kind::UpdateMember(_)
             | Kind::PromoteMember(_)
             | Kind::EnrolMember(_)
+            | Kind::WithdrawMember(_)
             | Kind::SetCredentials(_)
             | Kind::Noop(_) => false,
         };

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use dqlited_tests::cluster::dqlited_program;
+use dqlited_tests::cluster::{dqlited_program, folder_bytes};
 
 use crate::machine::{Machine, cluster, ok, outcome, port_pair, refused, wait_until};
 
@@ -110,7 +110,7 @@ fn a_removal_keeps_the_quorum_and_is_final() {
     c.join(&token, "");
     a.wait_for_voters(3);
     b.kill();
-    a.wait_for_status("silent");
+    assert_eq!(a.listed("is_reachable"), [true, false, true]);
     refused(a.run("remove-node c"), "too few voters are reachable");
     refused(a.run("remove-node x"), "no member is called");
     b.start("start");
@@ -120,9 +120,9 @@ fn a_removal_keeps_the_quorum_and_is_final() {
     refused(c.run("start"), "this member was removed");
 
     fs::remove_file(c.path("data/identity")).unwrap();
-    refused(c.run("start"), "has lost its data");
     fs::create_dir(c.path("again")).unwrap();
     fs::rename(c.path("data/tls"), c.path("again/tls")).unwrap();
+    refused(c.run("start"), "has lost its data");
     refused(c.enrol(&token, "--data-dir again"), "which was removed afterwards");
     ok(a.run("remove-node b"));
     refused(a.run("remove-node a"), "a is the last voter");
@@ -137,4 +137,46 @@ fn a_learner_that_etcdctl_has_added_joins_with_a_token_and_votes_once_it_is_prom
     assert_eq!(first.listed("role"), ["leader", "learner"]);
     wait_until("the promotion", || first.etcdctl(&format!("member promote {id}")));
     first.wait_for_voters(2);
+}
+
+#[test]
+fn a_join_deletes_no_files_of_others_and_an_unfinished_one_opens_no_client_port() {
+    let ([first], new) = (cluster([("first", "")]), Machine::new("new"));
+    let (token, file) = (first.token(""), new.path("var/log/messages"));
+    fs::create_dir_all(new.path("var/log")).unwrap();
+    fs::write(&file, "kept").unwrap();
+    refused(new.enrol(&token, "--data-dir var"), "has files in log/");
+    assert!(file.exists());
+    ok(new.enrol(&token, ""));
+    let files = "--cacert data/tls/ca.crt --cert data/tls/member.crt --key data/tls/member.key";
+    let endpoint = format!("https://127.0.0.2:{}", first.port - 1);
+    assert!(!outcome(&mut new.etcdctl_at(&endpoint, &format!("{files} --command-timeout 2s get key"))).0);
+}
+
+#[test]
+fn the_founder_replaces_a_damaged_store_by_that_of_a_member_that_joined_later() {
+    let [mut a, _b, _c] = cluster([("a", ""), ("b", ""), ("c", "")]);
+    ok(a.etcdctl("put key kept"));
+    a.stop();
+    fs::remove_file(a.path("data/store/store.db-checksums")).unwrap();
+    a.start("start");
+    assert_eq!(ok(a.etcdctl("get key")), "key\nkept\n");
+}
+
+#[test]
+fn a_join_that_is_killed_during_the_transfer_leaves_no_member_and_can_be_repeated() {
+    let ([first], mut new) = (cluster([("first", "")]), Machine::new("new"));
+    fs::write(first.path("value"), "v".repeat(1 << 20)).unwrap();
+    for key in 0..48 {
+        let mut put =
+            first.etcdctl_at(&format!("http://127.0.0.1:{}", first.port - 1), &format!("put {key}"));
+        ok(outcome(put.stdin(fs::File::open(first.path("value")).unwrap())));
+    }
+    let token = first.token("");
+    new.spawn(&new.join_line(&token, ""));
+    wait_until("the first values", || (folder_bytes(&new.path("data/store")) > 1 << 20, new.log()));
+    new.kill();
+    wait_until("the removal", || (first.log().contains("join not completed"), first.log()));
+    assert_eq!(first.listed("name"), ["first"]);
+    new.join(&token, "");
 }

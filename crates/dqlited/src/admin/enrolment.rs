@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use dqlited_credentials::enrolment::{Application, Request, Response};
-use dqlited_credentials::{Subject, TokenRecord, TokenUse};
+use dqlited_credentials::{Subject, TokenRecord};
 use dqlited_raft::added_member_id;
 use dqlited_raft::environment::{Random, SystemRandom};
-use dqlited_store::MemberId;
-use dqlited_store::command::{EnrolMember, Kind};
+use dqlited_store::command::{EnrolMember, Kind, RemoveMember};
 use dqlited_store::read::MemberRecord;
+use dqlited_store::{CommandError, MemberId};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
@@ -26,8 +26,6 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Largest difference between the clocks, in seconds. Each member judges certificates and tokens by its own.
 const CLOCK_DIFFERENCE_MAX: u64 = 300;
-/// Seconds within which `dqlited join` starts its member. After them, the command was probably killed.
-const START_WITHIN: u64 = 30;
 const NEW_TOKEN: &str = "run `dqlited add-node` on a member for a new one";
 
 /// Answers the machine that has proven this key.
@@ -65,16 +63,14 @@ async fn enrol(
     check_reachable(&address, public_key).await?;
 
     withdraw(registry, public_key).await?;
-    let starts_by = if application.starts_later { token.expires } else { clock::now() + START_WITHIN };
+    let starts_by = if application.starts_later { token.expires } else { now };
     let signing = registry.update(|records| {
         bind(records)?;
-        records.credentials.update_uses(&TokenUse {
-            public_key: public_key.to_vec(),
-            member: member.0,
-            starts_by,
-        });
-        let subject = Subject::Member { name, hosts: std::slice::from_ref(&address.host) };
-        records.credentials.issue(subject, public_key, now).map_err(Failure::of)
+        for bound in records.credentials.uses_of(public_key) {
+            bound.members.push(member.0);
+            bound.starts_by = starts_by;
+        }
+        records.credentials.issue(Subject::Joining(name), public_key, now).map_err(Failure::of)
     });
     let certificates = signing.await?;
     let (peer_urls, public_key) = (vec![address.peer_url()], public_key.to_vec());
@@ -88,14 +84,15 @@ async fn enrol(
     // This member comes first, since the machine is known to reach it.
     others.sort_by_key(|other| other.id != registry.node.member_id());
     let peer_urls =
-        others.into_iter().filter(|other| other.boot != 0).flat_map(|other| other.peer_urls).collect();
+        others.into_iter().filter(|other| other.has_started()).flat_map(|other| other.peer_urls).collect();
     Ok(Response { member: member.0, site, certificates, peer_urls, starts_by, ..Response::default() })
 }
 
 fn bind_token(records: &mut Records, secret: &[u8], public_key: &[u8]) -> Result<TokenRecord, Failure> {
     let bound = records.credentials.bind_token(secret, public_key, clock::now());
     let token = bound.map_err(|refusal| Failure::of(refusal).hint(NEW_TOKEN))?;
-    if token.use_of(public_key).is_some_and(|bound| records.removed.contains(&MemberId(bound.member))) {
+    let mut members = token.use_of(public_key).into_iter().flat_map(|bound| &bound.members);
+    if members.any(|member| records.removed.contains(&MemberId(*member))) {
         return Err(Failure::new("the token was already used by this machine, which was removed afterwards")
             .hint(NEW_TOKEN));
     }
@@ -169,26 +166,27 @@ async fn withdraw(registry: &Registry<'_>, public_key: &[u8]) -> Result<(), Fail
 /// Removes a member whose join has failed. Unlike after `remove-node`, its machine may use its token again.
 pub(super) async fn undo(registry: &Registry<'_>, member: &MemberRecord) -> Result<(), Failure> {
     let MemberRecord { id, name, public_key, .. } = member;
-    let releasing = registry.update(|records| match records.members.iter().find(|latest| latest.id == *id) {
-        None => Ok(false),
-        Some(latest) if latest.boot != 0 => {
-            Err(Failure::new(format!("this machine is member {name} already"))
-                .hint("start it with `dqlited start`"))
+    let was_admitted = registry.node.peers().iter().any(|peer| peer.member == *id);
+    match registry.propose(Kind::WithdrawMember(RemoveMember { member: id.0 })).await? {
+        Ok(()) if was_admitted => tracing::warn!(
+            member = %id,
+            name,
+            "join not completed, member removed; it may have received the CA's key, so if you do not trust its machine, \
+             run `dqlited cert renew-ca --distrust-old`"
+        ),
+        Ok(()) => tracing::info!(member = %id, name, "join not completed, member removed"),
+        Err(CommandError::MemberNotFound) => return Ok(()),
+        Err(_) => {
+            return Err(Failure::new(format!("this machine is member {name} already"))
+                .hint("start it with `dqlited start`"));
         }
-        Some(_) => {
-            records
-                .credentials
-                .update_uses(&TokenUse { public_key: public_key.clone(), ..TokenUse::default() });
-            Ok(true)
-        }
-    });
-    // Once its use is released, the leader's upkeep may remove the member first.
-    if releasing.await?
-        && let Err(failure) = registry.remove(member).await
-        && !registry.read().await?.removed.contains(id)
-    {
-        return Err(failure);
     }
-    tracing::info!(member = %id, name, "join not completed, member removed");
-    Ok(())
+    let releasing = registry.update(|records| {
+        records
+            .credentials
+            .uses_of(public_key)
+            .for_each(|bound| bound.members.retain(|member| *member != id.0));
+        Ok(())
+    });
+    releasing.await
 }

@@ -84,7 +84,8 @@ async fn answer(admin: Arc<Admin>, mut stream: UnixStream) -> io::Result<()> {
 /// the only member on this machine.
 pub fn find(given: Option<&Path>) -> Result<PathBuf, Failure> {
     let default = Path::new(flags::find("data-dir").expect("a known name").default);
-    if let Some(data_dir) = given.or(default.join(ADMIN_SOCKET).exists().then_some(default)) {
+    let is_in_use = || std::os::unix::net::UnixStream::connect(default.join(ADMIN_SOCKET)).is_ok();
+    if let Some(data_dir) = given.or_else(|| is_in_use().then_some(default)) {
         return Ok(data_dir.to_owned());
     }
     let sockets = fs::read("/proc/net/unix").unwrap_or_default();

@@ -1,14 +1,14 @@
 //! What a member does without being asked: it renews its certificate and the CA, and clears up after failed joins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlited_credentials::{OldAuthorities, Subject};
-use dqlited_raft::{Barrier, Node};
+use dqlited_raft::{Barrier, MemberId, Node};
 use tokio::task::block_in_place;
 
-use super::registry::Registry;
+use super::registry::{Records, Registry};
 use super::{Admin, enrolment};
 use crate::config::Config;
 use crate::failure::Failure;
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the expiry of certificates that the user has brought is read.
 const FILES_INTERVAL: Duration = Duration::from_secs(10);
-/// A joining member that has answered within this time is still receiving the cluster's data.
+/// A joining member may be silent for this long. It is measured on the leader, so it does not depend on anybody's clock.
 const JOINING_SILENT_MAX: Duration = Duration::from_secs(30);
 
 /// Brings the certificates up to date, and keeps them so until the process ends. The first member makes the CA here.
@@ -36,10 +36,11 @@ pub(super) async fn start(admin: &Arc<Admin>) -> Result<(), Failure> {
     }
     let admin = admin.clone();
     tokio::spawn(async move {
+        let mut joining = BTreeMap::new();
         loop {
             publish_expiry(&admin, &node);
             tokio::time::sleep(if admin.own.is_some() { INTERVAL } else { FILES_INTERVAL }).await;
-            if let Err(failure) = turn(&admin).await {
+            if let Err(failure) = turn(&admin, &mut joining).await {
                 tracing::debug!(error = failure.text, "upkeep postponed");
             }
         }
@@ -58,22 +59,38 @@ fn publish_expiry(admin: &Admin, node: &Node) {
     );
 }
 
-async fn turn(admin: &Admin) -> Result<(), Failure> {
+async fn turn(admin: &Admin, joining: &mut BTreeMap<MemberId, Instant>) -> Result<(), Failure> {
     let registry = admin.registry(TIMEOUT)?;
     // Without a barrier, so that these reads force no commit.
     renew_certificate(admin, &registry, Barrier::default()).await?;
     if admin.own.is_none() || !registry.node.leads() {
+        joining.clear();
         return Ok(());
     }
     let (records, now) = (registry.read_at(Barrier::default()).await?, clock::now());
     if records.credentials.needs_authority(now) {
         renew_authority(&registry).await?;
     }
-    let peers = registry.node.peers();
-    for member in records.members.iter().filter(|member| member.boot == 0 && !member.public_key.is_empty()) {
-        let answers = peers.iter().any(|peer| peer.member == member.id && peer.silent < JOINING_SILENT_MAX);
-        if !answers && !records.credentials.awaits_start(&member.public_key, now) {
-            enrolment::undo(&registry, member).await?;
+    remove_failed_joins(&registry, &records, joining).await
+}
+
+/// `joining`: when this member first saw each one that has not started, or last heard of it.
+async fn remove_failed_joins(
+    registry: &Registry<'_>,
+    records: &Records,
+    joining: &mut BTreeMap<MemberId, Instant>,
+) -> Result<(), Failure> {
+    let unstarted =
+        records.members.iter().filter(|member| !member.has_started() && !member.public_key.is_empty());
+    joining.retain(|id, _| unstarted.clone().any(|member| member.id == *id));
+    for member in unstarted {
+        let heard = joining.entry(member.id).or_insert_with(Instant::now);
+        if registry.node.peers().iter().any(|peer| peer.member == member.id && peer.is_active) {
+            *heard = Instant::now();
+        }
+        let is_over = |deadline| clock::now() >= deadline && heard.elapsed() > JOINING_SILENT_MAX;
+        if records.credentials.start_deadline(&member.public_key).is_none_or(is_over) {
+            enrolment::undo(registry, member).await?;
         }
     }
     Ok(())

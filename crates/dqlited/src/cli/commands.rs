@@ -106,11 +106,12 @@ fn join_command() -> Command {
              Without --address, the member uses the IP address from which it reaches the cluster. All flags of \
              `dqlited start` are accepted. A join that has failed can be repeated until the token expires.",
         )
-        .arg(Arg::new("TOKEN").required(true).help("The token that `dqlited add-node` has printed"))
+        .arg(Arg::new("TOKEN").required(true).help("The token that `dqlited add-node` has printed. `-` reads it from stdin, which hides it from `ps`"))
         .arg(switch("no-start", "Only prepare the data directory, for a service that runs `dqlited start`"))
         .arg(duration("timeout", "Give up if the member is not ready after this time").default_value("30m"))
         .arg(new_site())
         .args(flags::all().map(|flag| as_arg(flag).hide(!SHOWN.contains(&flag.name))))
+.mut_arg("name", |name| name.help("Name of this member [default: the host name]"))
 }
 
 fn add_node_command() -> Command {

@@ -13,6 +13,7 @@ use super::{StartOptions, options, pending_join};
 use crate::admin::Admin;
 use crate::config::Config;
 use crate::failure::Failure;
+use crate::settings::Source;
 use crate::{names, remembered};
 
 /// How often a joining member logs its progress.
@@ -66,6 +67,9 @@ fn unless_restart<T>(result: Result<T, StartError>) -> Result<Option<T>, Failure
 
 fn node_options(config: &Config, admin: &Admin) -> Result<NodeOptions, Failure> {
     let (mut options, pending) = (options::node(config), pending_join::read(&config.data_dir)?);
+    if pending.is_none() {
+        refuse_lost_data(config, admin)?;
+    }
     let Some(own) = &admin.own else {
         let interrupted =
             || Failure::new("a join of this machine was interrupted").hint("run `dqlited join` again");
@@ -79,22 +83,33 @@ fn node_options(config: &Config, admin: &Admin) -> Result<NodeOptions, Failure> 
     if let Some(urls) = pending {
         let member = |url| InitialMember { name: String::new(), peer_urls: vec![url] };
         (options.joins, options.initial_cluster) = (true, urls.into_iter().map(member).collect());
-    } else if !own.current().certificates.trusted.is_empty() && !is_initialised(&config.data_dir) {
-        // Otherwise this machine would found a second cluster, and serve it to the clients of the first.
-        return Err(Failure::new(format!(
-            "{} has the certificates of a member, but has lost its data",
-            config.data_dir.display()
-        ))
-        .hint("run `dqlited remove-node` on another member, empty the directory, and join again"));
     }
     Ok(options)
+}
+
+/// A member that has kept its settings or certificates but lost its data would found a second cluster, and serve it to the
+/// clients of the first.
+fn refuse_lost_data(config: &Config, admin: &Admin) -> Result<(), Failure> {
+    let is_remembered = |name| matches!(config.settings.source(name), Some(Source::Remembered(_)));
+    let has_certificates =
+        admin.own.as_ref().is_some_and(|own| !own.current().certificates.trusted.is_empty());
+    let was_member = has_certificates || is_remembered("address") || is_remembered("listen-peer-urls");
+    if !was_member || !config.cluster.is_alone() || is_initialised(&config.data_dir) {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "{} has the settings of a member, but has lost its data",
+        config.data_dir.display()
+    ))
+    .hint("run `dqlited remove-node` on another member, empty the directory, and add this one again"))
 }
 
 /// A member that changes its name or its site passes the same checks as one that joins.
 async fn check_changed_names(config: &Config, given: &StartOptions, node: &Node) -> Result<(), Failure> {
     // A store that cannot be read ends the start with a better message.
     let members = node.members().await.unwrap_or_default();
-    let Some(own) = members.iter().find(|member| member.id == node.member_id() && member.boot != 0) else {
+    let Some(own) = members.iter().find(|member| member.id == node.member_id() && member.has_started())
+    else {
         return Ok(());
     };
     if own.name != config.name {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use dqlited_raft::{Site, critical_sites};
 
+use crate::flags::one_of;
+
 /// What the advice needs to know about a member.
 pub struct Member {
     pub name: String,
@@ -44,7 +46,7 @@ pub fn advice(members: &[Member], chooses_voters: bool) -> String {
     let survives = if reachable > quorum { " Survives the loss of any one member." } else { "" };
     format!(
         "If {} fails, writes stop: {}.{survives}",
-        critical.join(" or "),
+        one_of(&critical),
         remedy(members, sites.len(), chooses_voters)
     )
 }
@@ -65,7 +67,7 @@ fn remedy(members: &[Member], sites: usize, chooses_voters: bool) -> String {
 fn absent<'m>(members: impl Iterator<Item = &'m Member>) -> String {
     let names: Vec<&str> =
         members.filter(|member| !member.is_reachable).map(|member| &*member.name).collect();
-    names.join(" and ")
+    names.join(" and ").replacen(" and ", ", ", names.len().saturating_sub(2))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Purpose};
 use super::trust::Trust;
 use crate::config::address::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::failure::Failure;
@@ -50,7 +50,7 @@ impl Current {
         let trust = Trust::new(list(&certificates.trusted), &provider)?;
         if !certificates.trusted.is_empty() {
             trust
-                .verify_client_cert(&certified.cert[0], &[], own.validity().0)
+                .check(&certified.cert[0], &[], own.validity().0, Purpose::Server)
                 .map_err(|error| error.to_string())?;
         }
         Ok(Current { certificates, own, certified: Arc::new(certified), trust })

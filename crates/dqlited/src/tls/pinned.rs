@@ -96,6 +96,8 @@ impl Connector {
             |trust: &Trust| trust.check(last, others, certificate.validity().0, Purpose::Server).is_ok();
         match expected {
             Expected::Key(key) => certificate.public_key() == key,
+            // The certificate of a machine whose join has failed.
+            _ if certificate.hosts().is_empty() => false,
             Expected::OwnAuthority => has_signed(&self.own.current().trust),
             Expected::Authority(pin) => {
                 let pinned = others.iter().filter(|der| has_fingerprint(der, pin)).cloned().collect();
@@ -214,9 +216,10 @@ mod tests {
             let presented = [chain, trusted, public.clone()].concat();
             connector.is_expected(&Vec::from_iter(presented.into_iter().map(Into::into)), expected)
         };
-        let member = Subject::Member { name: "a", hosts: &[] };
+        let member = Subject::Member { name: "a", hosts: &["a.example".into()] };
         assert!(is_accepted(&cluster, member, Expected::Authority(pin)));
         assert!(!is_accepted(&cluster, Subject::Client("a"), Expected::Authority(pin)));
+        assert!(!is_accepted(&cluster, Subject::Joining("a"), Expected::Authority(pin)));
         assert!(!is_accepted(&foreign, member, Expected::Authority(pin)));
         assert!(!is_accepted(&cluster, member, Expected::Key(b"of another member")));
         cluster.renew_authority(OldAuthorities::Trust, 0).unwrap();

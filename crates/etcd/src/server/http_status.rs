@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::http_message::{self, Answer, plain};
 use super::services::Services;
-use crate::{Parts, version};
+use crate::parts::Parts;
+use crate::version;
 
 /// Time limit for reading the member's own store.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,12 +91,9 @@ async fn members(node: &Node, records: &[MemberRecord], alarms: &[AlarmRecord]) 
     };
     let member = |MemberOverview { record, site, contact, silent, description }: &MemberOverview| {
         let description = description.as_ref();
-        // A new leader has not heard anybody yet, so the probes know better how long a member is gone.
-        let is_heard = contact.map(|contact| {
-            contact.silent < SILENT_MAX && (contact.round_trip.is_some() || description.is_some())
-        });
-        let is_reachable = is_heard.unwrap_or(description.is_some());
-        let silent = contact.map(|contact| contact.silent).max(silent.filter(|_| is_heard != Some(true)));
+        let is_reachable = description.is_some() && contact.is_none_or(|contact| contact.silent < SILENT_MAX);
+        // A new leader has not heard anybody yet, so the probes may know of a longer silence.
+        let silent = contact.map(|contact| contact.silent).max(*silent);
         json!({
             "member_id": record.id.to_string(),
             "name": record.name,

@@ -378,6 +378,7 @@ impl<E: Executor, L: OwnLog> ApplyLoop<E, L> {
                             | Kind::UpdateMember(_)
                             | Kind::PromoteMember(_)
                             | Kind::EnrolMember(_)
+                            | Kind::WithdrawMember(_)
                     );
                 }
                 _ => {}

@@ -111,7 +111,7 @@ pub(crate) fn read(files: &dyn Disk, data_dir: &Path) -> Result<Option<Identity>
 }
 
 /// Whether the file ends with its checksum.
-fn has_checksum(bytes: &[u8]) -> bool {
+pub(super) fn has_checksum(bytes: &[u8]) -> bool {
     bytes
         .split_last_chunk::<CHECKSUM_FIELD_BYTES>()
         .is_some_and(|(covered, found)| *found == checksum_field(covered))

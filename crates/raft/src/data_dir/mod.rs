@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK       locked while a process uses the directory; contains the id of that process
 //! identity   [version byte][message with checksum], see `identity.rs`
+//! members    a copy of the members' addresses and keys, see `member_list.rs`
 //! log/       the Raft log
 //! store/     the SQLite database
 //! arriving/  a snapshot that is being received; renamed to arrived/ once it is complete (`snapshot/receiver.rs`)
@@ -10,10 +11,12 @@
 //! ```
 //!
 //! If the store is damaged, there is also the file `store-fault` (`store_fault.rs`), and the folder `stand-in/` with an
-//! empty store, which is open until a copy from another member replaces the damaged one.
+//! empty store, which is open until a copy from another member replaces the damaged one. `program_files.rs` names the
+//! files that the program adds.
 
 pub(crate) mod error;
 pub(crate) mod identity;
+pub(crate) mod member_list;
 pub mod program_files;
 pub(crate) mod store_fault;
 #[cfg(test)]
@@ -52,7 +55,8 @@ const FOLDERS: [&str; 2] = [LOG_FOLDER, STORE_FOLDER];
 const ENTRIES: [&str; 4] = [LOG_FOLDER, STORE_FOLDER, IDENTITY_FILE_NEW, IDENTITY_FILE];
 
 /// Everything that a member ever writes here. None of it may be a symbolic link.
-const OWN_NAMES: [&str; 10] = [
+const OWN_NAMES: [&str; 11] = [
+    member_list::MEMBERS_FILE,
     LOG_FOLDER,
     STORE_FOLDER,
     IDENTITY_FILE_NEW,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::data_dir::error::DataDirError;
-use crate::data_dir::{OWN_NAMES, open_folder, refuse_foreign};
+use crate::data_dir::{FOLDERS, OWN_NAMES, identity, open_folder, refuse_foreign, refuse_leftovers};
 use crate::environment::{DirectoryLock, Disks, IDENTITY_FILE, SystemDisks};
 
 /// The Unix socket on which the running member takes commands.
@@ -32,10 +32,15 @@ impl IdleDataDir {
     /// Locks a data directory, and creates it if it is missing.
     ///
     /// # Errors
-    /// If it is in use, or contains files of another program.
+    /// If it is in use, or contains files that no readable identity accounts for.
     pub fn lock(path: &Path) -> Result<IdleDataDir, DataDirError> {
-        if path.exists() && !path.join(IDENTITY_FILE).exists() {
-            refuse_foreign(&*open_folder(&SystemDisks, path, path)?, path)?;
+        if path.exists() {
+            let files = open_folder(&SystemDisks, path, path)?;
+            if identity::read(&*files, path)?.is_none() {
+                refuse_foreign(&*files, path)?;
+                let mut folders = FOLDERS.into_iter().filter(|folder| path.join(folder).exists());
+                folders.try_for_each(|folder| refuse_leftovers(&SystemDisks, path, folder))?;
+            }
         }
         let lock = SystemDisks.lock(path).map_err(|error| DataDirError::of_lock(error, path))?;
         Ok(IdleDataDir { path: path.to_owned(), _lock: lock })

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dqlited_proto::peer::{AnnounceRequest, AnnounceResponse};
+use dqlited_proto::peer::{AnnounceRequest, AnnounceResponse, ClusterMember};
 use dqlited_store::command::{Kind, UpdateMember};
 use dqlited_store::{Command, MemberId};
 use futures::future::join_all;
@@ -51,10 +51,11 @@ pub(crate) async fn announce(
         return Ok(());
     }
     tracing::info!(old = old.join(","), new = new.join(","), "announcing a new address");
-    let others: Vec<MemberId> = membership.nodes().map(|(id, _)| MemberId(*id)).filter(is_other).collect();
+    // openraft reports the membership only after its start.
+    peers.set_membership(membership.nodes().map(|(id, node)| (MemberId(*id), node.0.as_str())));
     let mut next_log = Instant::now();
     loop {
-        let answers = ask_twice(peers, &others, new).await?;
+        let answers = ask_twice(peers, &peers.others(), new).await?;
         if answers.is_committed || voters.iter().all(|voter| answers.agreed.contains(voter)) {
             return Ok(());
         }
@@ -97,7 +98,7 @@ async fn ask(peers: &Peers, others: &[MemberId], request: AnnounceRequest) -> Re
     let calls = others.iter().map(|other| async move {
         let mut client =
             peers.client(*other, Lane::Snapshots).ok_or(Status::unavailable("its address is unknown"))?;
-        // The connection, a call to each of both addresses, and a proposal.
+        // The connection, the check of another announcement and of this one, and a proposal.
         let answer = timeout(4 * peers.call_timeout(), client.announce(request.clone())).await;
         Ok(answer.map_err(|_elapsed| Status::unavailable("no answer"))??.into_inner())
     });
@@ -105,7 +106,11 @@ async fn ask(peers: &Peers, others: &[MemberId], request: AnnounceRequest) -> Re
     for (other, answer) in others.iter().zip(join_all(calls).await) {
         match answer {
             Ok(AnnounceResponse { refusal, .. }) if !refusal.is_empty() => return Err(MoveRefused(refusal)),
-            Ok(AnnounceResponse { is_committed, .. }) => {
+            Ok(AnnounceResponse { is_committed, moving, .. }) => {
+                let known = peers.announced();
+                for other in moving.iter().filter(|other| !known.contains_key(&MemberId(other.member))) {
+                    peers.set_announced(MemberId(other.member), &other.peer_urls);
+                }
                 answers.is_committed |= is_committed;
                 answers.agreed.push(*other);
             }
@@ -120,55 +125,64 @@ async fn ask(peers: &Peers, others: &[MemberId], request: AnnounceRequest) -> Re
     Ok(answers)
 }
 
+/// Checks the address that another member announces, and proposes it if it is new. `members` is `None` while this member is
+/// starting: it may be waiting for the caller's consent to its own move.
+pub(crate) async fn answer(
+    peers: &Peers,
+    members: Option<&Members>,
+    caller: &Caller,
+    request: AnnounceRequest,
+) -> Result<AnnounceResponse, Status> {
+    let (AnnounceRequest { peer_urls, is_dry_run }, mut response) = (request, AnnounceResponse::default());
+    if !peers.uses_keys || peer_urls.is_empty() {
+        return Err(Status::invalid_argument("expected a peer URL, and a cluster with its own CA"));
+    }
+    if peers.urls(caller.member) == peer_urls {
+        return Ok(AnnounceResponse { is_committed: true, ..response });
+    }
+    let turn = peers.announcing.lock().await;
+    response.refusal = reason_to_refuse(peers, caller, &peer_urls).await?.unwrap_or_default();
+    if is_dry_run || !response.refusal.is_empty() {
+        return Ok(response);
+    }
+    peers.set_announced(caller.member, &peer_urls);
+    drop(turn);
+    if let Some(members) = members {
+        response.is_committed = members.propose_move(caller.member, &peer_urls).await;
+    }
+    for (member, peer_urls) in peers.announced().into_iter().filter(|(member, _)| *member != caller.member) {
+        response.moving.push(ClusterMember { member: member.0, peer_urls, ..ClusterMember::default() });
+    }
+    Ok(response)
+}
+
+async fn reason_to_refuse(peers: &Peers, caller: &Caller, new: &[String]) -> Result<Option<String>, Status> {
+    let has_address = |member: &MemberId| {
+        *member != caller.member && peers.urls(*member).iter().any(|url| new.contains(url))
+    };
+    if let Some(other) = peers.incarnations().into_keys().find(has_address) {
+        return Ok(Some(format!(
+            "the address {} belongs to member {other}: start with another --address",
+            new.join(",")
+        )));
+    }
+    let mut places = vec![new.to_vec(), peers.urls(caller.member)];
+    places.extend(peers.announced().remove(&caller.member));
+    let found = join_all(places.iter().map(|urls| peers.is_caller_at(caller, urls))).await;
+    if let Some(at) = found.iter().position(|is_caller| *is_caller == Ok(false)) {
+        return Ok(Some(format!(
+            "this member still runs at {}, so this machine is a clone of it, or the other way round: keep the \
+             original, and let the copy join with an empty data directory",
+            places[at].join(",")
+        )));
+    }
+    found[0]
+        .as_ref()
+        .map(|_| None)
+        .map_err(|error| Status::unavailable(format!("cannot connect to the new address: {error}")))
+}
+
 impl Members {
-    /// Checks the address that another member announces, and proposes it if it is new.
-    pub(crate) async fn answer_announcement(
-        &self,
-        caller: &Caller,
-        request: AnnounceRequest,
-    ) -> Result<AnnounceResponse, Status> {
-        if !self.peers.uses_keys || request.peer_urls.is_empty() {
-            return Err(Status::invalid_argument("expected a peer URL, and a cluster with its own CA"));
-        }
-        let AnnounceRequest { peer_urls, is_dry_run } = request;
-        if self.peers.urls(caller.member) == peer_urls {
-            return Ok(AnnounceResponse { is_committed: true, ..AnnounceResponse::default() });
-        }
-        let refusal = self.reason_to_refuse(caller, &peer_urls).await?;
-        if is_dry_run || refusal.is_some() {
-            return Ok(AnnounceResponse { is_committed: false, refusal: refusal.unwrap_or_default() });
-        }
-        let is_committed = self.propose_move(caller.member, &peer_urls).await;
-        if !is_committed {
-            self.peers.set_announced(caller.member, &peer_urls);
-        }
-        Ok(AnnounceResponse { is_committed, ..AnnounceResponse::default() })
-    }
-
-    async fn reason_to_refuse(&self, caller: &Caller, new: &[String]) -> Result<Option<String>, Status> {
-        let (old, shown) = (self.peers.urls(caller.member), new.join(","));
-        let has_address = |member: &MemberId| {
-            *member != caller.member && self.peers.urls(*member).iter().any(|url| new.contains(url))
-        };
-        if let Some(other) = self.desired().recorded.iter().copied().find(has_address) {
-            return Ok(Some(format!(
-                "the address {shown} belongs to member {other}: start with another --address"
-            )));
-        }
-        if self.peers.is_caller_at(caller, &old).await == Ok(false) {
-            return Ok(Some(format!(
-                "this member still runs at {}, so this machine is a clone of it: to add this machine, empty its data \
-                 directory and use `dqlited join`",
-                old.join(",")
-            )));
-        }
-        match self.peers.is_caller_at(caller, new).await {
-            Ok(true) => Ok(None),
-            Ok(false) => Ok(Some(format!("a clone of this member runs at {shown}: stop one of them"))),
-            Err(error) => Err(Status::unavailable(format!("cannot connect to the new address: {error}"))),
-        }
-    }
-
     /// Returns whether the move is known to be committed. Repeating it does no harm.
     async fn propose_move(&self, member: MemberId, urls: &[String]) -> bool {
         let view = self.elections.view();

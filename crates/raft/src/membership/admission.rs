@@ -79,6 +79,9 @@ fn check_join(
     };
     let urls = sorted(&request.peer_urls);
     let Some(record) = records.iter().find(|record| sorted(&record.peer_urls) == urls) else {
+        if !request.public_key.is_empty() {
+            return Err("its join was withdrawn, or its token has ended: run `dqlited join` again".into());
+        }
         let urls = urls.join(",");
         return Err(format!("no member was added with the peer URLs {urls}; add it first (member add)"));
     };

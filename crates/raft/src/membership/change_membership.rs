@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use crate::consensus::raft::{CHANGE_TIMEOUT, CurrentMembership};
 use crate::data_dir::identity::KnownMember;
+use crate::membership::known_members;
 use crate::membership::members::Members;
 use crate::membership::plan::{Change, Desired, next_change};
 use crate::planted::Bug;
@@ -75,6 +76,7 @@ impl Members {
             self.presence().note_boot(record.id, record.boot);
         }
         self.peers.set_removed(&removed);
+        known_members::save(&self.context, &records).await;
         let own = records.iter().find(|record| record.id == self.context.member);
         self.is_learner.store(own.is_some_and(|own| own.is_learner), Ordering::Relaxed);
         let recorded = records.iter().map(|record| record.id).collect();
@@ -84,7 +86,7 @@ impl Members {
         self.voters_max.store(voters_max, Ordering::Relaxed);
         // A member gets no vote before it has registered a boot. From then on, its data directory notices a
         // lost log.
-        let voters = records.into_iter().filter(|record| !record.is_learner && record.boot != 0);
+        let voters = records.into_iter().filter(|record| !record.is_learner && record.has_started());
         let voters = voters.map(|record| record.id).collect();
         let removed = removed.into_iter().collect();
         Ok(Desired { voters, removed, recorded, voters_max: voters_max as usize, sites })

@@ -121,7 +121,11 @@ impl Members {
             MemberChange::Remove(member) if !voters.remove(&member) => None,
             MemberChange::Remove(_) if voters.is_empty() => Some(Objection::LastVoter),
             MemberChange::Remove(_) => {
-                let has_contact = self.elections.has_contact_with(&Quorum::of_voters(voters));
+                let quorum = Quorum::of_voters(voters);
+                // They are called again, because one may have stopped since its last heartbeat.
+                let has_contact = quorum.is_reached_by(|member| member == self.context.member)
+                    || (self.elections.has_contact_with(&quorum)
+                        && self.elections.is_quorum_reachable(&quorum).await);
                 (!has_contact).then_some(Objection::LosesQuorum)
             }
         })

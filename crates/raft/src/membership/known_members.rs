@@ -4,8 +4,9 @@ use dqlited_log::{Log, LogError};
 use dqlited_store::read::MemberRecord;
 use dqlited_store::{LogId, MemberId};
 
-use crate::data_dir::DataDir;
+use crate::data_dir::identity::KnownMember;
 use crate::data_dir::store_fault::StoreFault;
+use crate::data_dir::{DataDir, member_list};
 use crate::environment::context::Context;
 use crate::protocol::entry;
 use crate::protocol::member::PeerAddress;
@@ -97,9 +98,29 @@ pub(crate) async fn load(
     Ok(())
 }
 
+/// Keeps a copy of the members for a start whose store is damaged.
+pub(super) async fn save(context: &Context, records: &[MemberRecord]) {
+    let started = records.iter().filter(|record| record.has_started());
+    // A joining member first applies old lists, in which it does not appear.
+    if !context.options.uses_keys() || !started.clone().any(|record| record.id == context.member) {
+        return;
+    }
+    let known = |MemberRecord { id, peer_urls, incarnation, public_key, .. }| KnownMember {
+        member: id.0,
+        peer_urls,
+        incarnation,
+        public_key,
+    };
+    let (data_dir, members) = (context.options.data_dir.clone(), started.cloned().map(known).collect());
+    if let Err(error) = context.environment.threads.run(move || member_list::write(&data_dir, members)).await
+    {
+        tracing::warn!(%error, "copy of the member list not saved");
+    }
+}
+
 /// Only a member without others may get a key, or another one.
 fn check_own_key(context: &Context, records: &[MemberRecord]) -> Result<(), KnownMembersError> {
-    match records.iter().find(|record| record.id == context.member) {
+    match records.iter().find(|record| record.id == context.member && record.has_started()) {
         Some(own) if records.len() > 1 && own.public_key != context.options.public_key => {
             Err(if own.public_key.is_empty() {
                 KnownMembersError::NoAuthority

@@ -100,6 +100,12 @@ impl Members {
         self.is_learner.load(Ordering::Relaxed)
     }
 
+    /// Whether this member's store has its own record, or its removal.
+    pub(crate) fn knows_itself(&self) -> bool {
+        let desired = self.desired();
+        desired.recorded.contains(&self.context.member) || desired.removed.contains(&self.context.member)
+    }
+
     pub(super) fn desired(&self) -> Arc<Desired> {
         self.desired.lock().expect("no holder of this lock panics").clone()
     }

@@ -60,7 +60,11 @@ impl Members {
         }
         let mut client = self.peers.client(member, Lane::Urgent)?;
         let left = deadline.saturating_duration_since(self.context.now());
-        Some(tokio::time::timeout(left, client.describe(DescribeRequest {})).await.ok()?.ok()?.into_inner())
+        match tokio::time::timeout(left, client.describe(DescribeRequest {})).await.ok()? {
+            Ok(answer) => Some(answer.into_inner()),
+            // A member of an earlier version is there, but has nothing to say.
+            Err(status) => (status.code() == tonic::Code::Unimplemented).then(DescribeResponse::default),
+        }
     }
 
     /// What only this member knows about itself.

@@ -23,9 +23,10 @@ use crate::transport::server::Connection;
 const OPEN_METHODS: [&str; 2] = ["/dqlited.peer.Peer/Meet", CONFIRM_CALL];
 /// A joining member calls this without a passport, since it is no member yet. A member may forward the call.
 const JOIN: &str = "/dqlited.peer.Peer/Join";
+/// Members may call this one while the called member is still starting.
+pub(super) const ANNOUNCE: &str = "/dqlited.peer.Peer/Announce";
 /// These calls arrive whatever the state of an election is, so a muted leader must not take them for contact.
-const BACKGROUND_METHODS: [&str; 3] =
-    ["/dqlited.peer.Peer/Probe", "/dqlited.peer.Peer/Describe", "/dqlited.peer.Peer/Announce"];
+const BACKGROUND_METHODS: [&str; 3] = ["/dqlited.peer.Peer/Probe", "/dqlited.peer.Peer/Describe", ANNOUNCE];
 
 /// The peer service behind the check of its callers.
 #[derive(Clone)]
@@ -58,7 +59,8 @@ impl GuardedService {
         }
         let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
         let checking = connection.limit.checking();
-        let proven = self.handler.authenticate(&metadata, connection.certificate.clone()).await;
+        let proven =
+            self.handler.authenticate(request.uri().path(), &metadata, connection.certificate.clone()).await;
         *request.headers_mut() = metadata.into_headers();
         match proven {
             Ok(_) if !connection.is_of_member() => {

@@ -21,8 +21,8 @@ use crate::environment::context::Context;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::check_change::{MemberChange, Objection};
 use crate::membership::members::Members;
-use crate::membership::probes;
-use crate::peer_service::guard::GuardedService;
+use crate::membership::{address_change, probes};
+use crate::peer_service::guard::{ANNOUNCE, GuardedService};
 use crate::peer_service::{append, heartbeat, propose, snapshot};
 use crate::protocol::message::{
     BadMessage, from_last, from_own_leader, to_ballot, to_log_id, to_wire_log_id,
@@ -143,10 +143,13 @@ impl Handler {
     /// Finds out who has made a call that only members may make.
     pub(super) async fn authenticate(
         &self,
+        method: &str,
         metadata: &MetadataMap,
         certificate: Option<Arc<PeerCertificate>>,
     ) -> Result<ProvenCaller, Status> {
-        self.components()?;
+        if method != ANNOUNCE || !self.peers.uses_keys {
+            self.components()?;
+        }
         self.peers.authenticate(metadata, certificate).await
     }
 
@@ -271,8 +274,10 @@ impl Peer for Handler {
         request: Request<AnnounceRequest>,
     ) -> Result<Response<AnnounceResponse>, Status> {
         let caller = self.peers.check(request.metadata())?;
-        let (components, _, request) = self.check(request)?;
-        components.members.answer_announcement(&caller, request).await.map(Response::new)
+        let members = self.components().ok().map(|components| components.members.clone());
+        address_change::answer(&self.peers, members.as_deref(), &caller, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn confirm_call(

@@ -18,13 +18,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Exclusion {
     #[error(
-        "this member was removed from the cluster; to bring it back, add it again (member add) and start it with an empty \
-         data directory"
+        "this member was removed from the cluster; to bring it back, empty its data directory and add it again \
+         (`dqlited add-node` and `dqlited join`, or `etcdctl member add`)"
     )]
     Removed,
     #[error(
         "the data directory is an older copy of what this member had: it lacks entries that the member has acknowledged; \
-         put the latest one back, or remove the member and add it again with an empty one"
+         put the latest one back, or remove the member and add it again with an empty one; if this machine is a clone, \
+         leave the original alone and add this one as a new member"
     )]
     RolledBack,
     #[error(

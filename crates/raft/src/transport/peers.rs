@@ -52,7 +52,7 @@ pub(crate) enum Lane {
     Entries,
     /// Heartbeats, votes and read indexes.
     Urgent,
-    /// Snapshots.
+    /// Snapshots, and other rare calls that need a new connection.
     Snapshots,
 }
 
@@ -70,6 +70,8 @@ pub(crate) struct Peers {
     /// Callers that are being checked, with the secrets of their calls.
     checks: Mutex<BTreeMap<(MemberId, u64), Outcome>>,
     pub(crate) doubts: Doubts,
+    /// Held while an announcement is checked, so that of two clones the second finds the first.
+    pub(crate) announcing: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -138,6 +140,7 @@ impl Peers {
             random: context.environment.random.clone(),
             checks: Mutex::default(),
             doubts: Doubts::default(),
+            announcing: tokio::sync::Mutex::default(),
         }
     }
 
@@ -194,6 +197,13 @@ impl Peers {
         if before.is_none_or(|(before, _)| before != urls) {
             peer.channels.clear();
         }
+    }
+
+    /// The members that are called at an announced address now.
+    pub(crate) fn announced(&self) -> BTreeMap<MemberId, Vec<String>> {
+        let (peers, now) = (self.lock(), self.clock.now());
+        let announced = peers.iter().filter_map(|(member, peer)| Some((*member, peer.announced.clone()?)));
+        announced.filter(|(_, (_, until))| now < *until).map(|(member, (urls, _))| (member, urls)).collect()
     }
 
     /// The registered key of a member. Empty if it has none, or if it is not known.

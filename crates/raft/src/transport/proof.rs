@@ -65,6 +65,7 @@ impl Peers {
     ) -> Result<(), Status> {
         let Some(certificate) = certificate else { return Ok(()) };
         let checked = match self.uses_keys {
+            true if self.is_removed(member) => Err(certificate::Unproven::OtherKey),
             true => certificate::check_key(certificate, &self.public_key(member)),
             false => certificate::check(certificate, &self.urls(member)),
         };

@@ -283,6 +283,7 @@ fn member_change() -> impl Strategy<Value = Kind> {
         3 => (member(), urls())
             .prop_map(|(member, peer_urls)| Kind::UpdateMember(UpdateMember { member, peer_urls })),
         2 => member().prop_map(|member| Kind::PromoteMember(PromoteMember { member })),
+        1 => member().prop_map(|member| Kind::WithdrawMember(RemoveMember { member })),
         1 => member().prop_map(|member| Kind::RemoveMember(RemoveMember { member })),
         2 => (member(), 0..3u64, urls(), vec(0..3u8, 0..2)).prop_map(|(member, boot, peer_urls, public_key)| {
             Kind::RegisterMember(RegisterMember { member, boot, peer_urls, public_key, ..Default::default() })
