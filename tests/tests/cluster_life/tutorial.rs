@@ -85,7 +85,9 @@ impl Machines {
 
     fn run(&self, step: &Step) -> String {
         let mut shell = self.shell(step);
-        ok(self.network.member(step.machine).run(move || outcome(&mut shell)))
+        let output = ok(self.network.member(step.machine).run(move || outcome(&mut shell)));
+        println!("{}$ {}\n{output}", topology().members[step.machine], step.command);
+        output
     }
 
     fn run_member(&mut self, step: &Step) {
