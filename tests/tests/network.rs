@@ -92,13 +92,22 @@ async fn a_stopping_voter_stays_for_a_moment_while_the_others_cannot_commit_with
     machines.join(DATACENTER1).await?;
     machines.join(DO2).await?;
     machines.settle().await?;
-    machines.lead_on_premises().await?;
     machines.change_links(&[DO2], &[DATACENTER1, DO1], |link| link.is_cut = true);
-    let missed = PutRequest { key: "missed by do2".into(), ..Default::default() };
-    KvClient::new(machines.hosts[DO1].connect().await?).put(missed).await?;
 
-    let begun = Instant::now();
-    machines.hosts[DATACENTER1].stop().await?;
-    ensure!(begun.elapsed() >= Duration::from_secs(1), "stopped after {:?}", begun.elapsed());
+    // Each of these puts needs the member that stops.
+    let mut client = KvClient::new(machines.hosts[DO1].connect().await?);
+    let (begun, mut served) = (Instant::now(), Duration::ZERO);
+    let writing = async {
+        while client.put(PutRequest { key: "key".into(), ..Default::default() }).await.is_ok() {
+            served = begun.elapsed();
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        stopped = machines.hosts[DATACENTER1].stop() => stopped?,
+        () = writing => {}
+    }
+    // The leader waits a second for `do2`. The rest is a margin for a busy machine.
+    ensure!(served > Duration::from_millis(500), "the last put was acknowledged after {served:?}");
     Ok(())
 }
