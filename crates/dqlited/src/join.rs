@@ -174,6 +174,7 @@ impl Join<'_> {
                 .hint("check that this member runs and that its port is open, or put another member's address before the slash")
         };
         let stream = self.in_time(TcpStream::connect((host, port))).await.map_err(unreachable)?;
+        stream.set_nodelay(true).map_err(unreachable)?;
         let connector = Connector::new(&self.own, PROTOCOL);
         self.in_time(connector.connect(stream, Expected::Authority(*pin))).await.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => Failure::new(format!("the token is for another cluster than the one at {address}, or that cluster has replaced its CA"))

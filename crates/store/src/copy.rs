@@ -54,7 +54,11 @@ pub(crate) fn copy(folder: &Path, target_folder: &Path, planted: Planted) -> Res
         .map_err(failed("read the page size"))?;
     let checks = create_copy(&target, page_bytes as usize)
         .map_err(|source| StoreError::Folder { path: target.clone(), source })?;
-    source.execute("VACUUM INTO ?1", [name]).map_err(failed("copy the database"))?;
+    // The copy does not outlive the process, and a sync of all of it would delay those of the log.
+    source.execute_batch("PRAGMA synchronous=OFF").map_err(failed("configure a connection"))?;
+    let copied = source.execute("VACUUM INTO ?1", [name]);
+    source.execute_batch("PRAGMA synchronous=NORMAL").map_err(failed("configure a connection"))?;
+    copied.map_err(failed("copy the database"))?;
     if planted.has(PlantedBug::CopyLacksLastRevision) {
         remove_last_revision(target_folder)?;
     }

@@ -52,7 +52,7 @@ async fn enrol(
     let bind = |records: &mut Records| bind_token(records, &application.secret, public_key);
     let (token, mut others) =
         registry.update(|records| Ok((bind(records)?, records.members.clone()))).await?;
-    others.retain(|other| other.public_key != public_key);
+    let earlier = others.extract_if(.., |member| member.public_key == public_key).next();
     let (name, now) = (&application.name, clock::now());
     let address: HostPort = application.address.parse().map_err(Failure::new)?;
     check_clock(application.now, now)?;
@@ -62,7 +62,9 @@ async fn enrol(
     let member = member_id(&address, &others)?;
     check_reachable(&address, public_key).await?;
 
-    withdraw(registry, public_key).await?;
+    if let Some(earlier) = earlier {
+        undo(registry, &earlier).await?;
+    }
     let starts_by = if application.starts_later { token.expires } else { now };
     let signing = registry.update(|records| {
         bind(records)?;

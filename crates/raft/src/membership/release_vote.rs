@@ -24,17 +24,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Members {
-    /// Asks the leader to release this member from its vote, because it is about to stop.
+    /// Asks the leader to release this member from its vote, because it is about to stop. A stand-by says it once, so
+    /// that it is not given a vote.
     pub(crate) async fn release_vote_before_stop(&self, timeout: Duration) {
         let has_stand_bys = self.voters_max.load(Ordering::Relaxed) > 0;
         let votes = self.consensus.quorum().voters().contains(&self.context.member);
-        if !has_stand_bys || !votes || self.context.failure.has_happened() {
+        if !has_stand_bys || self.context.failure.has_happened() {
             return;
         }
         let asking = async {
             loop {
                 match self.ask_for_release().await {
-                    Err(status) if status.code() != Code::Unimplemented => {
+                    Err(status) if votes && status.code() != Code::Unimplemented => {
                         tracing::debug!(error = status.message(), "vote not released yet");
                         tokio::time::sleep(RETRY_PAUSE).await;
                     }
@@ -43,7 +44,7 @@ impl Members {
                 }
             }
         };
-        if tokio::time::timeout(TIMEOUT.min(timeout), asking).await.is_err() {
+        if tokio::time::timeout(TIMEOUT.min(timeout), asking).await.is_err() && votes {
             tracing::warn!("stopping with a vote: no leader has released it in time");
         }
     }
@@ -68,6 +69,9 @@ impl Members {
         let until = self.context.now() + TIMEOUT;
         if !self.context.has(Bug::StopIsNotNoted) {
             self.presence().note_stop(member, self.context.now());
+        }
+        if !self.consensus.quorum().voters().contains(&member) && !self.will_lose_vote(member).await {
+            return Ok(());
         }
         self.wait_for_others(member).await;
         // The change itself is made where all changes are made.

@@ -22,6 +22,9 @@ use crate::environment::Environment;
 use crate::protocol::types::from_stored_log_id;
 use crate::snapshot::copy::{PART_BYTES, make_folder, remove_folder};
 
+/// The file is synced after each of this many bytes. One sync of everything at the end would stall the disk.
+const SYNC_BYTES: u64 = 8 * PART_BYTES as u64;
+
 /// Why a snapshot cannot be received or installed.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
@@ -181,6 +184,9 @@ pub(crate) fn write_part(file: &File, path: &Path, part: &SnapshotPart) -> Resul
         return Err(SnapshotError::Damaged(part.offset));
     }
     file.write_all_at(&plain, part.offset).map_err(SnapshotError::of_file(path))?;
+    if part.offset > 0 && part.offset.is_multiple_of(SYNC_BYTES) {
+        file.sync_data().map_err(SnapshotError::of_file(path))?;
+    }
     Ok(plain.len() as u64)
 }
 

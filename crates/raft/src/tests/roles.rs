@@ -98,6 +98,21 @@ async fn of_two_members_both_vote_and_either_can_be_removed() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stand_by_that_stops_is_not_given_a_vote() {
+    let mut cluster = grown(4).await;
+    let [first, second, third, fourth] =
+        [cluster.id("n1").await, cluster.id("n2").await, cluster.id("n3").await, cluster.id("n4").await];
+    cluster.until_voters(&[first, third, fourth]).await;
+    cluster.nodes[&first].transfer_leadership(third, soon()).await.unwrap();
+    put(&cluster.nodes[&second], "under the new leader", "v").await;
+    put(&cluster.nodes[&third], "which is ready", "v").await;
+    cluster.nodes[&second].prepare_stop(GRACE).await;
+    cluster.stop_one(first).await;
+    assert_eq!(cluster.nodes[&third].voters(), [first, third, fourth].into());
+    cluster.stop().await;
+}
+
 /// Stops the voter on premises. Returns, for each membership in the log since then, whether the cloud alone is a quorum.
 async fn cloud_quorums_during_a_stop(environment: Environment) -> Vec<bool> {
     let mut cluster = grown_in(environment, 4).await;
