@@ -76,7 +76,7 @@ struct Order<'h> {
     writers: HashMap<&'h str, usize>,
     /// The acknowledged writes by revision.
     acknowledged: HashMap<i64, usize>,
-    /// Operations with unknown outcome that delete this key.
+    /// Operations with unknown outcome that delete this key, in the order in which they began.
     deleters: HashMap<&'h str, Vec<usize>>,
     /// The revision at which each operation has changed something.
     written: Vec<Option<i64>>,
@@ -114,6 +114,9 @@ impl<'h> Order<'h> {
                 let other = &history.operations[other];
                 return Err(violation(operation, &format!("two writes have one revision, {other}")));
             }
+        }
+        for places in order.deleters.values_mut() {
+            places.sort_by_key(|place| history.operations[*place].begun);
         }
         Ok(order)
     }
@@ -188,13 +191,13 @@ impl<'h> Order<'h> {
     /// An operation without an answer that has deleted exactly these keys. The one that began first is taken: it could have
     /// done it at any time since then, and what is left for later deletions began later.
     fn unknown_deleter(&self, changes: &[Change], replay: &Replay) -> Result<usize, Violation> {
-        let candidates = self.deleters.get(changes[0].key.as_str()).into_iter().flatten().copied();
-        let fitting = candidates.filter(|place| {
+        let mut candidates = self.deleters.get(changes[0].key.as_str()).into_iter().flatten().copied();
+        let fitting = candidates.find(|place| {
             let txn = self.history.operations[*place].txn();
             self.written[*place].is_none()
                 && txn.is_some_and(|txn| replay.execute(txn, changes[0].revision).changes == changes)
         });
-        fitting.min_by_key(|place| self.history.operations[*place].begun).ok_or_else(|| {
+        fitting.ok_or_else(|| {
             let (key, revision) = (&changes[0].key, changes[0].revision);
             Violation {
                 what: format!("nobody has asked to delete {key} at revision {revision}"),

@@ -167,7 +167,7 @@ fn the_founder_replaces_a_damaged_store_by_that_of_a_member_that_joined_later() 
 fn a_join_that_is_killed_during_the_transfer_leaves_no_member_and_can_be_repeated() {
     let ([first], mut new) = (cluster([("first", "")]), Machine::new("new"));
     fs::write(first.path("value"), "v".repeat(1 << 20)).unwrap();
-    for key in 0..48 {
+    for key in 0..96 {
         let mut put =
             first.etcdctl_at(&format!("http://127.0.0.1:{}", first.port - 1), &format!("put {key}"));
         ok(outcome(put.stdin(fs::File::open(first.path("value")).unwrap())));
