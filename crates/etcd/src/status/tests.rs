@@ -257,6 +257,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
         r#""etcdserver: users, roles and passwords are not supported by this version of dqlited""#,
     ),
     // Requests that etcd crashes on or does not check.
+    ("cluster.rs", "failed_precondition", r#""etcdserver: the member still answers at its old address"#),
     (
         "cluster.rs",
         "failed_precondition",
